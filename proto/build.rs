@@ -25,17 +25,24 @@ use tonic_prost_build::Config;
 /// The crate that carries the sources of the public API.
 const PROTOS: &str = "temporalio-protos";
 /// What is served, and what may be inside an error.
-const PUBLIC: [&str; 4] = [
+const PUBLIC: [&str; 5] = [
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
+    "temporal/api/testservice/v1/service.proto",
     "temporal/api/errordetails/v1/message.proto",
     "google/rpc/status.proto",
 ];
 /// The packages whose messages are in `api` and `rpc`. Those of protobuf itself are known by `prost-types`; the rest
 /// describes options of the files.
 const GENERATED: [&str; 3] = ["temporal.api.", "google.rpc", "google.protobuf"];
+/// What carries the values of users, or any message.
+const VALUES: [&str; 3] =
+    [".temporal.api.common.v1.Payload", ".temporal.api.failure.v1.Failure", ".google.protobuf.Any"];
+const SEARCH_ATTRIBUTES: &str = ".temporal.api.common.v1.SearchAttributes";
 /// The documents of the API that its authors publish.
 const OPENAPI: [&str; 2] = ["openapiv2.json", "openapiv3.yaml"];
+
+type Messages<'a> = BTreeMap<String, &'a DescriptorProto>;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
@@ -46,13 +53,15 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let sources = sources()?.join("protos");
     let upstream = sources.join("api_upstream");
-    let public = protox::Compiler::new([&upstream, &sources])?
+    let public = protox::Compiler::new([&upstream, &sources.join("testsrv_upstream"), &sources])?
         .include_imports(true)
         .include_source_info(false)
         .open_files(PUBLIC)?
         .encode_file_descriptor_set();
     let mut descriptors = FileDescriptorSet::decode(&*public)?;
-    fs::write(out.join("maps.rs"), maps(&descriptors))?;
+    let messages = messages(&descriptors);
+    fs::write(out.join("maps.rs"), maps(&messages))?;
+    fs::write(out.join("values.rs"), values(&messages))?;
     fs::write(out.join("public.bin"), public)?;
     for document in OPENAPI {
         let mut packed = GzEncoder::new(Vec::new(), Compression::best());
@@ -77,32 +86,42 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Which messages have maps in them, at any depth, and in which fields: a table for `src/maps.rs`.
-fn maps(descriptors: &FileDescriptorSet) -> String {
+/// All messages by their names, which begin with a dot.
+fn messages(descriptors: &FileDescriptorSet) -> Messages<'_> {
     let mut messages = BTreeMap::new();
     for file in &descriptors.file {
         for message in &file.message_type {
             collect(&format!(".{}", file.package()), message, &mut messages);
         }
     }
-    let is_map = |name: &str| {
-        let options = |message: &&DescriptorProto| message.options.as_ref().is_some_and(|o| o.map_entry());
-        messages.get(name).is_some_and(options)
-    };
-    // A message counts if one of its fields is a map or leads to a message that counts.
-    let mut counts: Vec<&String> = Vec::new();
+    messages
+}
+
+/// The messages that have, at any depth, a field of a type that is looked for. In order.
+fn leading<'a>(messages: &'a Messages<'_>, is_looked_for: impl Fn(&str) -> bool) -> Vec<&'a String> {
+    let mut found: Vec<&String> = Vec::new();
     loop {
         let more = messages.iter().filter(|(name, message)| {
-            let leads = |to: &str| is_map(to) || counts.iter().any(|known| *known == to);
-            !counts.contains(name) && message.field.iter().any(|field| leads(field.type_name()))
+            let leads = |to: &str| is_looked_for(to) || found.iter().any(|known| *known == to);
+            !found.contains(name) && message.field.iter().any(|field| leads(field.type_name()))
         });
         let more: Vec<&String> = more.map(|(name, _)| name).collect();
         if more.is_empty() {
             break;
         }
-        counts.extend(more);
+        found.extend(more);
     }
-    counts.sort();
+    found.sort();
+    found
+}
+
+/// Which messages have maps in them, at any depth, and in which fields: a table for `src/maps.rs`.
+fn maps(messages: &Messages<'_>) -> String {
+    let is_map = |name: &str| {
+        let options = |message: &&DescriptorProto| message.options.as_ref().is_some_and(|o| o.map_entry());
+        messages.get(name).is_some_and(options)
+    };
+    let counts = leading(messages, is_map);
     let mut table = "static MESSAGES: &[Message] = &[\n".to_owned();
     for name in &counts {
         let _ = write!(table, "Message {{ name: {:?}, fields: &[", &name[1..]);
@@ -113,6 +132,27 @@ fn maps(descriptors: &FileDescriptorSet) -> String {
                 let number = field.number();
                 let _ =
                     write!(table, "Field {{ number: {number}, is_map: {is_map}, message: {leads_to:?} }}, ");
+            }
+        }
+        table.push_str("] },\n");
+    }
+    table + "];\n"
+}
+
+/// Which messages have payloads or failures in them, at any depth, and in which fields: a table for `src/values.rs`.
+fn values(messages: &Messages<'_>) -> String {
+    let mut counts = leading(messages, |name| VALUES.contains(&name));
+    counts.extend(messages.keys().filter(|name| VALUES.contains(&name.as_str())));
+    counts.sort();
+    counts.dedup();
+    // The server reads them.
+    counts.retain(|name| *name != SEARCH_ATTRIBUTES);
+    let mut table = "static MESSAGES: &[Message] = &[\n".to_owned();
+    for name in &counts {
+        let _ = write!(table, "Message {{ name: {:?}, fields: &[", &name[1..]);
+        for field in &messages[*name].field {
+            if let Some(leads_to) = counts.iter().position(|known| *known == field.type_name()) {
+                let _ = write!(table, "({}, {leads_to}), ", field.number());
             }
         }
         table.push_str("] },\n");

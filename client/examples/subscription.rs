@@ -1,6 +1,8 @@
 //! The example that every talk on durable execution uses: a trial, then a charge every period until the
 //! customer cancels; the amount changed by a message while it runs, the state readable by a query.
 //! `cargo run -p everlog-client --example subscription -- http://127.0.0.1:7233`
+//!
+//! Prints: `the period is 1s`
 
 use everlog_client::prelude::*;
 
@@ -111,13 +113,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("charges: {}", handle.result().await?);
         Ok::<_, Box<dyn std::error::Error>>(())
     };
-    worker
-        .dep(Bank)
-        .run_until(async {
-            if let Err(error) = story.await {
-                eprintln!("{error}");
-            }
-        })
-        .await?;
-    Ok(())
+    worker.dep(Bank).run_during(story).await?
 }

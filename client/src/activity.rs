@@ -5,10 +5,12 @@
 //! given [`Acx::idempotency_key`], which is the same for every attempt.
 
 mod acx;
+mod alone;
 mod options;
 
 pub use acx::Acx;
 pub(crate) use acx::{Beats, Deps, Stop, Task};
+pub use alone::{Alone, RunAlone};
 pub use options::ActivityOptions;
 
 use std::future::Future;
@@ -64,8 +66,18 @@ pub(crate) struct Definition {
 type RunAny = dyn Fn(Acx, Option<&Payloads>) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync;
 
 pub(crate) fn definition<A: Activity>() -> Definition {
+    definition_with::<A, _>(A::run)
+}
+
+/// The activity with another body.
+pub(crate) fn definition_with<A: Activity, F>(
+    body: impl Fn(Acx, A::Input) -> F + Send + Sync + 'static,
+) -> Definition
+where
+    F: Future<Output = Result<A::Output, A::Error>> + Send + 'static,
+{
     Definition {
-        run: Box::new(|acx, input| {
+        run: Box::new(move |acx, input| {
             let input = match A::decode(input) {
                 Ok(input) => input,
                 Err(error) => {
@@ -73,7 +85,7 @@ pub(crate) fn definition<A: Activity>() -> Definition {
                     return Box::pin(async move { Outcome::Failed(Box::new(failure)) });
                 }
             };
-            let running = A::run(acx.clone(), input);
+            let running = body(acx.clone(), input);
             Box::pin(async move {
                 match running.await {
                     Ok(output) => match codec::encode_one(&output) {

@@ -2,16 +2,35 @@
 //!
 //! A value travels as JSON with the metadata `encoding: json/plain`, which is what the official SDKs
 //! of every language write by default. So a workflow in Rust can call an activity in Python, and the
-//! web interface can show both. Nothing (`()`, or `None`) is `binary/null`, as theirs is.
+//! web interface can show both. Nothing (`()`, or `None`) is `binary/null`, as theirs is. A value in a
+//! [`Protobuf`] travels as `binary/protobuf`.
+
+mod chain;
+#[cfg(feature = "compression")]
+mod compression;
+#[cfg(feature = "encryption")]
+mod encryption;
+pub(crate) mod protobuf;
+
+use std::time::SystemTime;
 
 pub use everlog_proto::api::common::v1::{Payload, Payloads};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use chain::Codecs;
+#[cfg(feature = "compression")]
+pub use compression::Compression;
+#[cfg(feature = "encryption")]
+pub use encryption::Encryption;
+pub use protobuf::Protobuf;
+
 const ENCODING: &str = "encoding";
 const JSON: &[u8] = b"json/plain";
 const JSON_PROTOBUF: &[u8] = b"json/protobuf";
 const NULL: &[u8] = b"binary/null";
+/// Metadata of a payload that codecs leave as it is.
+const CLEAR: &str = "everlog-clear";
 
 /// A value could not be turned into a payload, or a payload into the expected type.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -35,26 +54,111 @@ pub enum CodecError {
     /// The payload is in an encoding that this crate does not read.
     #[error("cannot read a payload with the encoding {0:?}")]
     Encoding(String),
+    /// A [`PayloadCodec`] failed.
+    #[error("a payload codec failed: {0}")]
+    Payload(String),
+}
+
+/// Changes payloads on their way to the cluster, and changes them back on the way from there: encrypts or compresses
+/// them, for example. See [`Connect::codec`](crate::client::Connect::codec).
+///
+/// It has all that programs say: arguments and results, messages, heartbeats, memos, and the texts of errors. The names
+/// of things and search attributes stay as they are, since the cluster reads them.
+pub trait PayloadCodec: Send + Sync + 'static {
+    /// The payload as the cluster gets it. Its metadata should say, under `encoding`, that it was changed.
+    fn encode(&self, payload: Payload) -> Result<Payload, CodecError>;
+
+    /// The payload as it was. One that this codec has not changed stays as it is: it may be older than the codec.
+    fn decode(&self, payload: Payload) -> Result<Payload, CodecError>;
+}
+
+/// A payload, or a history, as bytes, such as for encryption.
+#[doc = example!(r#"std::fs::write("order.history", codec::to_bytes(&handle.history().await?))?;"#)]
+pub fn to_bytes(message: &impl prost::Message) -> Vec<u8> {
+    message.encode_to_vec()
+}
+
+/// What [`to_bytes`] made into bytes.
+#[doc = example!(r#"let history: History = codec::from_bytes(&std::fs::read("order.history")?)?;"#)]
+pub fn from_bytes<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
+    Ok(M::decode(bytes)?)
+}
+
+/// What may be given where a workflow or an activity takes a `T`: the value, a reference to it, or text for a `String`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not what is expected here, which is `{T}`",
+    note = "the arguments of a workflow or an activity are one value, or a tuple if there are several"
+)]
+pub trait Argument<T> {
+    /// Hands the value on.
+    fn with<R>(self, read: impl FnOnce(&T) -> R) -> R;
+}
+
+impl<T> Argument<T> for T {
+    fn with<R>(self, read: impl FnOnce(&T) -> R) -> R {
+        read(&self)
+    }
+}
+
+impl<T> Argument<T> for &T {
+    fn with<R>(self, read: impl FnOnce(&T) -> R) -> R {
+        read(self)
+    }
+}
+
+impl Argument<String> for &str {
+    fn with<R>(self, read: impl FnOnce(&String) -> R) -> R {
+        read(&self.to_owned())
+    }
 }
 
 /// Encodes one value.
+#[doc = example!(r#"assert_eq!(codec::encode(&[1, 2])?.data, b"[1,2]");"#)]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     let type_name = std::any::type_name::<T>();
     let data = serde_json::to_vec(value)
         .map_err(|error| CodecError::Encode { type_name, reason: error.to_string() })?;
+    if let Some(payload) = protobuf::to_payload(&data) {
+        return Ok(payload);
+    }
     let (encoding, data) = if data == b"null" { (NULL, Vec::new()) } else { (JSON, data) };
     Ok(Payload { metadata: [(ENCODING.to_owned(), encoding.to_vec())].into(), data, ..Default::default() })
 }
 
+/// Encodes the names and numbers in a marker. The official SDKs read them before any codec is asked.
+pub(crate) fn encode_clear(value: &impl Serialize) -> Result<Payloads, CodecError> {
+    let mut payload = encode(value)?;
+    payload.metadata.insert(CLEAR.to_owned(), b"true".to_vec());
+    Ok(Payloads { payloads: vec![payload] })
+}
+
+/// Whether a payload is `()` or `None`.
+pub(crate) fn is_nothing(payload: &Payload) -> bool {
+    encoding(payload) == NULL
+}
+
+fn encoding(payload: &Payload) -> &[u8] {
+    payload.metadata.get(ENCODING).map_or(&[], Vec::as_slice)
+}
+
+/// Encodes the value of a search attribute. A time is written as the server reads it.
+pub(crate) fn encode_attribute<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
+    let mut payload = encode(value)?;
+    if let Ok(time) = serde_json::from_slice::<SystemTime>(&payload.data) {
+        payload.data =
+            serde_json::to_vec(&prost_types::Timestamp::from(time).to_string()).unwrap_or_default();
+    }
+    Ok(payload)
+}
+
 /// Decodes one value.
+#[doc = example!("let number: u32 = codec::decode(&codec::encode(&7)?)?;")]
 pub fn decode<T: DeserializeOwned>(payload: &Payload) -> Result<T, CodecError> {
-    let data: &[u8] = match payload.metadata.get(ENCODING).map(Vec::as_slice) {
-        Some(JSON | JSON_PROTOBUF) => &payload.data,
-        Some(NULL) => b"null",
-        other => {
-            let encoding = String::from_utf8_lossy(other.unwrap_or_default()).into_owned();
-            return Err(CodecError::Encoding(encoding));
-        }
+    let data: &[u8] = match encoding(payload) {
+        JSON | JSON_PROTOBUF => &payload.data,
+        NULL => b"null",
+        protobuf::BINARY => &protobuf::to_json(payload),
+        other => return Err(CodecError::Encoding(String::from_utf8_lossy(other).into_owned())),
     };
     serde_json::from_slice(data).map_err(|error| CodecError::Decode {
         type_name: std::any::type_name::<T>(),
@@ -63,12 +167,14 @@ pub fn decode<T: DeserializeOwned>(payload: &Payload) -> Result<T, CodecError> {
 }
 
 /// Encodes one value as a list of one.
+#[doc = example!(r#"assert_eq!(codec::encode_one("tea")?.payloads.len(), 1);"#)]
 pub fn encode_one<T: Serialize + ?Sized>(value: &T) -> Result<Payloads, CodecError> {
     Ok(Payloads { payloads: vec![encode(value)?] })
 }
 
 /// Decodes the value at `index` of a list. A value that is absent reads as `null`, so that an
 /// optional argument can be added to a signature that is already in use.
+#[doc = example!(r#"let second: Option<u32> = codec::decode_at(Some(&codec::encode_one("tea")?), 1)?;"#)]
 pub fn decode_at<T: DeserializeOwned>(payloads: Option<&Payloads>, index: usize) -> Result<T, CodecError> {
     match payloads.and_then(|list| list.payloads.get(index)) {
         Some(payload) => decode(payload),
@@ -80,6 +186,7 @@ pub fn decode_at<T: DeserializeOwned>(payloads: Option<&Payloads>, index: usize)
 }
 
 /// Decodes the first value of a list.
+#[doc = example!(r#"let first: String = codec::decode_one(Some(&codec::encode_one("tea")?))?;"#)]
 pub fn decode_one<T: DeserializeOwned>(payloads: Option<&Payloads>) -> Result<T, CodecError> {
     decode_at(payloads, 0)
 }

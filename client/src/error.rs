@@ -15,13 +15,18 @@ mod client;
 
 pub use app::{AppError, Error, Result};
 pub use call::{CallError, RemoteError, TimeoutKind};
-pub use client::{ClientError, ResultError};
+pub use client::{ClientError, ResultError, UpdateError};
 
 use serde::{Deserialize, Serialize};
 
 /// The workflow or activity was asked to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cancelled;
+
+/// The time of [`Cx::timeout`](crate::Cx::timeout) has passed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("timed out")]
+pub struct Elapsed;
 
 impl std::fmt::Display for Cancelled {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -48,6 +53,7 @@ impl std::fmt::Display for CancelledMarker {
 impl std::error::Error for CancelledMarker {}
 
 /// Whether an error is, or was caused by, a cancellation.
+#[doc = example!("assert!(everlog_client::is_cancelled(&CallError::<Error>::Cancelled));")]
 pub fn is_cancelled(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {

@@ -11,13 +11,22 @@ use crate::error::{AppError, CallError, RemoteError, TimeoutKind};
 
 /// What failures written by this crate name as their source.
 const SOURCE: &str = "everlog-rust";
+/// Causes below a failure. Servers refuse messages that are nested too deep.
+const CAUSES_MAX: usize = 20;
 /// The failure type of a panic.
 pub(crate) const PANIC: &str = "Panic";
 
 /// The failure that says what `error` says.
 pub(crate) fn of_error<E: AppError>(error: &E) -> Failure {
     let details = error.details().map(|payload| Payloads { payloads: vec![payload] });
-    application(error.to_string(), error.kind(), !error.retryable(), details)
+    let cause = error.caused_by().and_then(|cause| of_cause(cause, CAUSES_MAX));
+    Failure { cause, ..application(error.to_string(), error.kind(), !error.retryable(), details) }
+}
+
+fn of_cause(error: RemoteError, levels: usize) -> Option<Box<Failure>> {
+    let below = levels.checked_sub(1)?;
+    let cause = error.cause.and_then(|cause| of_cause(*cause, below));
+    Some(Box::new(Failure { cause, ..application(error.message, error.kind, !error.retryable, None) }))
 }
 
 /// An application failure without a value.
@@ -38,10 +47,10 @@ pub(crate) fn cancelled(details: Option<Payloads>) -> Failure {
     }
 }
 
-/// The failure of an attempt that took too long.
-pub(crate) fn timed_out() -> Failure {
+/// The failure of an attempt, or a workflow, that took too long.
+pub(crate) fn timed_out(message: &str) -> Failure {
     Failure {
-        message: "the local activity took too long".into(),
+        message: message.into(),
         source: SOURCE.into(),
         failure_info: Some(FailureInfo::TimeoutFailureInfo(TimeoutFailureInfo {
             timeout_type: TimeoutType::StartToClose as i32,
@@ -88,9 +97,11 @@ pub(crate) fn to_call_error<E: AppError>(failure: Option<&Failure>) -> CallError
             };
             CallError::Timeout(kind, failure.cause.as_deref().map(remote))
         }
-        Some(FailureInfo::ActivityFailureInfo(_) | FailureInfo::ChildWorkflowExecutionFailureInfo(_)) => {
-            to_call_error(failure.cause.as_deref())
-        }
+        Some(
+            FailureInfo::ActivityFailureInfo(_)
+            | FailureInfo::ChildWorkflowExecutionFailureInfo(_)
+            | FailureInfo::NexusOperationExecutionFailureInfo(_),
+        ) => to_call_error(failure.cause.as_deref()),
         _ => CallError::Other(remote(failure)),
     }
 }

@@ -12,11 +12,13 @@ pub struct Random {
 
 impl Random {
     /// The sequence that belongs to `seed`.
+    #[doc = example!("let mut dice = Random::from_seed(cx.random());")]
     pub fn from_seed(seed: u64) -> Self {
         Self { state: seed }
     }
 
     /// A sequence that belongs to a text, such as a run id.
+    #[doc = example!("let group = Random::from_text(&cx.info().workflow_id).below(10);")]
     pub fn from_text(text: &str) -> Self {
         // FNV-1a, then one step of the generator, which spreads similar texts apart.
         let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -31,6 +33,7 @@ impl Random {
     }
 
     /// The next number.
+    #[doc = example!("assert_eq!(Random::from_seed(7).next_u64(), Random::from_seed(7).next_u64());")]
     pub fn next_u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
@@ -40,16 +43,19 @@ impl Random {
     }
 
     /// A number from 0 up to, but not including, 1.
+    #[doc = example!("cx.sleep(MINUTE.mul_f64(Random::from_seed(cx.random()).unit())).await?;")]
     pub fn unit(&mut self) -> f64 {
         (self.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
     /// A number from 0 up to, but not including, `bound`. A bound of 0 gives 0.
+    #[doc = example!("let eyes = Random::from_seed(7).below(6) + 1;")]
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
     /// Sixteen bytes, as an identifier of version 4.
+    #[doc = example!(r#"let same_each_time = Random::from_text("order-7").uuid();"#)]
     pub fn uuid(&mut self) -> uuid::Uuid {
         let (high, low) = (u128::from(self.next_u64()), u128::from(self.next_u64()));
         uuid::Builder::from_random_bytes(((high << 64) | low).to_be_bytes()).into_uuid()

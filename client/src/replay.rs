@@ -19,15 +19,22 @@ pub(crate) mod command;
 pub(crate) mod history;
 #[cfg(feature = "json-history")]
 mod json;
+mod marker;
+mod outcome;
 mod replayer;
 pub(crate) mod run;
+pub(crate) mod seq;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
+pub(crate) mod update;
 mod waker;
 
 pub use check::Divergence;
+pub use everlog_proto::api::history::v1::History;
 pub use history::HistoryError;
+#[cfg(feature = "json-history")]
+pub use json::to_json;
 pub use replayer::{ReplayError, Replayer, Report};
 
 /// Why a workflow task could not be completed. Nothing of this closes the workflow: the task is
@@ -64,6 +71,11 @@ pub enum TaskError {
     /// One poll took longer than a workflow may block its thread.
     #[error("the workflow blocked its thread for {0:?}. Do work that takes time in an activity")]
     Blocked(std::time::Duration),
+    /// Another workflow was to go on, and cannot be given the messages that are unread.
+    #[error(
+        "more messages are unread than a next run can be given. Receive them before the workflow continues as {0:?}"
+    )]
+    Backlog(String),
     /// What the task produced is more than the server takes at once.
     #[error("the commands of one workflow task are too large together: {0}")]
     TooLarge(String),

@@ -24,40 +24,47 @@ pub struct Retry {
 
 impl Retry {
     /// The server's defaults.
+    #[doc = example!("cx.call(charge, 500).retry(Retry::new()).await?;")]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// One attempt only.
+    #[doc = example!("cx.call(charge, 500).retry(Retry::none()).await?;")]
     pub fn none() -> Self {
         Self::new().max(1)
     }
 
     /// At most so many attempts; 0 is no limit.
+    #[doc = example!("cx.call(charge, 500).retry(Retry::new().max(5)).await?;")]
     pub fn max(mut self, attempts: u32) -> Self {
         self.max_attempts = attempts;
         self
     }
 
     /// The wait before the second attempt.
+    #[doc = example!("cx.call(charge, 500).retry(Retry::new().initial(MINUTE)).await?;")]
     pub fn initial(mut self, interval: Duration) -> Self {
         self.initial = Some(interval);
         self
     }
 
     /// The longest wait between two attempts.
+    #[doc = example!("cx.call(charge, 500).retry(Retry::new().max_interval(10 * MINUTE)).await?;")]
     pub fn max_interval(mut self, interval: Duration) -> Self {
         self.max_interval = Some(interval);
         self
     }
 
     /// The factor by which each wait is longer than the one before.
+    #[doc = example!("cx.call(charge, 500).retry(Retry::new().backoff(1.5)).await?;")]
     pub fn backoff(mut self, factor: f64) -> Self {
         self.backoff = Some(factor);
         self
     }
 
     /// A failure type that is not tried again.
+    #[doc = example!(r#"cx.call(charge, 500).retry(Retry::new().never("Declined")).await?;"#)]
     pub fn never(mut self, kind: impl Into<String>) -> Self {
         self.never.push(kind.into());
         self

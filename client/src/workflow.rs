@@ -5,23 +5,36 @@
 //! first awaited, so two calls that are built one after the other run at the same time; and a future
 //! that is dropped before it is finished is **cancelled** (`detach` keeps it).
 
+mod awaited;
 mod call;
+mod child;
 mod cx;
+mod each;
+mod external;
 mod inbox;
 mod info;
 mod join;
 mod local;
+mod next_run;
+mod operation;
 mod shield;
 mod timer;
+mod update;
 
 pub use call::Call;
-pub use cx::{Cx, Never};
+pub use child::{Child, ParentClosePolicy};
+pub use cx::{Cx, Never, Recordable};
+pub use each::Each;
+pub use external::{External, Sent};
 pub use inbox::{INBOX_SIGNAL, Inbox, Receive};
 pub use info::Info;
 pub use join::{JoinAll, MaybeDone, SelectAll};
 pub use local::Local;
+pub use next_run::NextRun;
+pub use operation::Operation;
 pub use shield::Shielded;
-pub use timer::{Sleep, WaitCancelled};
+pub use timer::{Sleep, Timeout, WaitCancelled};
+pub use update::{ReceiveUpdate, Reply, Updates};
 
 use std::future::Future;
 

@@ -52,7 +52,7 @@ async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<u64> {
             }
         }
     }
-    cx.call(mail, (sub.customer.clone(), String::new())).await?;
+    cx.call(mail, (sub.customer.clone(), "We are sorry to see you go.".to_owned())).await?;
     Ok(sub.charges)
 }
 
@@ -81,7 +81,7 @@ fn a_recorded_history_replays() {
 fn changed_code_is_found_out_at_its_event() {
     let error = Replayer::new().workflow(impatient).check_file(RECORDED).unwrap_err();
     let divergence = error.divergence().expect("a divergence");
-    assert!(divergence.produced.starts_with("ScheduleActivity(charge"), "{error}");
+    assert!(divergence.produced.starts_with("CancelTimer"), "{error}");
     assert!(error.to_string().contains("subscription.json"), "{error}");
 }
 

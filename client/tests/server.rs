@@ -6,8 +6,12 @@
 
 #[path = "server/activities.rs"]
 mod activities;
+#[path = "server/awaits.rs"]
+mod awaits;
 #[path = "server/clients.rs"]
 mod clients;
+#[path = "server/family.rs"]
+mod family;
 #[path = "server/harness.rs"]
 mod harness;
 #[path = "server/killed.rs"]

@@ -7,6 +7,7 @@ pub mod clock;
 pub mod config;
 pub mod fitness;
 pub mod metrics;
+pub mod time_skipping;
 
 /// Resolves when the flag is true, or nobody can set it any more.
 pub(crate) async fn risen(flag: &mut watch::Receiver<bool>) {

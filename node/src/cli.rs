@@ -1,7 +1,8 @@
 //! The command line.
 //!
 //! A command either runs a node (`dev`, `server`) or asks one (`cluster`); `config` shows what a node
-//! would run with. Every failure is one line on the standard error and a non-zero exit code.
+//! would run with, and `replay` checks a worker. Every failure is one line on the standard error and a
+//! non-zero exit code.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -22,6 +23,8 @@ mod cluster;
 #[cfg(feature = "demo")]
 mod demo;
 pub mod dev;
+mod official;
+mod replay;
 mod server;
 
 pub(crate) use server::{run_node, runtime, signalled, stdin_ended};
@@ -49,6 +52,8 @@ enum Command {
     Server(server::Options),
     /// Ask or change a running cluster.
     Cluster(cluster::Options),
+    /// Check that a worker still replays recorded histories.
+    Replay(replay::Options),
     /// Show or check a configuration.
     Config {
         #[command(subcommand)]
@@ -84,7 +89,7 @@ impl Layers {
 
 /// Runs the command line.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::parse_from(official::translated(std::env::args_os().collect()));
     let outcome = match cli.command {
         Command::Dev(options) => dev::run(options),
         #[cfg(feature = "demo")]
@@ -93,6 +98,7 @@ pub fn main() -> ExitCode {
         Command::DemoWorker(options) => demo::work(options),
         Command::Server(options) => server::run(options),
         Command::Cluster(options) => cluster::run(options),
+        Command::Replay(options) => replay::run(options),
         Command::Config { command } => show(command),
     };
     match outcome {

@@ -80,6 +80,11 @@ pub trait Application: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
+    /// The clock that the node goes by.
+    fn clock(&self) -> Clock {
+        Clock::default()
+    }
+
     /// What committed entries are applied to.
     fn machine(&self, config: &Config) -> Arc<dyn Machine>;
 
@@ -124,7 +129,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let started = Instant::now();
     let config = Arc::new(config);
-    let clock = Clock::default();
+    let clock = application.clock();
     let metrics = Metrics::new();
     let health = Health::default();
     let serving = Arc::new(AtomicBool::new(false));
@@ -296,7 +301,14 @@ pub async fn run(
             peers.clone(),
             &metrics,
         ) => None,
-        () = compare(clock.clone(), groups.clone(), peers.clone(), fitness.clone(), &metrics) => None,
+        () = compare(
+            clock.clone(),
+            groups.clone(),
+            config.members().len(),
+            peers.clone(),
+            fitness.clone(),
+            &metrics,
+        ) => None,
         error = watch_store(&store, folder.path()) => Some(error),
         why = watch_tasks(&groups, &peers, &ports) => Some(anyhow::anyhow!(why)),
         what = services.died => Some(anyhow::anyhow!("{what} has died, and its panic is in the log")),

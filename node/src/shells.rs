@@ -20,4 +20,5 @@ pub mod nexus;
 pub mod queue;
 pub mod router;
 pub mod shard;
+pub mod time_skipping;
 pub mod workers;

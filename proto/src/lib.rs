@@ -7,6 +7,7 @@ mod maps;
 mod payload;
 #[cfg(feature = "cluster")]
 mod raw;
+mod values;
 
 pub use maps::encode_ordered;
 pub use prost;
@@ -14,6 +15,7 @@ pub use prost_types;
 pub use public::{google::rpc, temporal::api};
 #[cfg(feature = "cluster")]
 pub use raw::Raw;
+pub use values::{Value, change_values};
 
 mod public {
     //! What the public API consists of, a module for each part of a package's name.

@@ -58,7 +58,7 @@ fn order(message: &Message, bytes: &mut [u8]) {
 }
 
 /// The number of the field that begins here, where its content begins, and where it ends. None at the end.
-fn next_field(bytes: &[u8], at: usize) -> Option<(u32, usize, usize)> {
+pub(crate) fn next_field(bytes: &[u8], at: usize) -> Option<(u32, usize, usize)> {
     let mut rest = bytes.get(at..).filter(|rest| !rest.is_empty())?;
     let (number, wire_type) = decode_key(&mut rest).ok()?;
     let length = match wire_type {

@@ -3,7 +3,6 @@
 //! ```text
 //! c            what all rows of machines come to
 //! a group      how far the rows of a group reflect its log
-//! i group      the rows of a group are being replaced by a snapshot's
 //! u key        a row of the machine
 //! ```
 //!
@@ -12,7 +11,6 @@
 use crate::table::KeyRange;
 
 const APPLIED: u8 = b'a';
-const INSTALLING: u8 = b'i';
 const USER: u8 = b'u';
 pub(crate) const CHECKSUM: &[u8] = b"c";
 
@@ -24,18 +22,8 @@ pub(crate) fn user(key: &[u8]) -> Vec<u8> {
     stored
 }
 
-pub(crate) fn is_user(stored: &[u8]) -> bool {
-    stored.first() == Some(&USER)
-}
-
 pub(crate) fn all_user() -> KeyRange {
     all(USER)
-}
-
-/// The machine's key of a stored row.
-pub(crate) fn user_back(mut stored: Vec<u8>) -> Vec<u8> {
-    stored.remove(0);
-    stored
 }
 
 pub(crate) fn applied(group: u64) -> Vec<u8> {
@@ -46,15 +34,7 @@ pub(crate) fn all_applied() -> KeyRange {
     all(APPLIED)
 }
 
-pub(crate) fn installing(group: u64) -> Vec<u8> {
-    of_group(INSTALLING, group)
-}
-
-pub(crate) fn all_installing() -> KeyRange {
-    all(INSTALLING)
-}
-
-/// The group of a key that [`applied`] or [`installing`] made.
+/// The group of a key that [`applied`] made.
 pub(crate) fn group(stored: &[u8]) -> Option<u64> {
     stored.get(1..)?.try_into().ok().map(u64::from_be_bytes)
 }

@@ -1,10 +1,9 @@
 //! Durable bytes for the many Raft groups of one node.
 //!
-//! Two things are kept. The *log* ([`wal`]) is ours: one append-only sequence of segments for all groups,
-//! written and synced once for everybody who waits. What was acknowledged is in it. The *tables*
-//! ([`table`]) are what committed entries were folded into: ordered rows, in memory until a checkpoint
-//! moves them to sled. They can always be rebuilt from the log, so they are never on the path of an
-//! answer.
+//! Two things are kept. The *log* ([`wal`]) is ours: one append-only sequence of segments for all groups, written and
+//! synced once for everybody who waits. What was acknowledged is in it. The *tables* ([`table`]) are what committed
+//! entries were folded into: ordered rows, in memory until a checkpoint writes them into sorted files, and in sled when
+//! they have come to rest. They can always be rebuilt from the log, so they are never on the path of an answer.
 //!
 //! This crate does not know what the bytes mean. It hands committed payloads to a [`Machine`] and writes
 //! the rows that the machine names.
@@ -66,7 +65,7 @@ pub enum Error {
     #[error("the file system of {0} has no synchronous files, so a power cut may damage the tables")]
     NotWrittenThrough(String),
     /// The log has them, so nothing is lost: the next start begins with them.
-    #[error("the last changes could not be moved to the tables' file: {0}")]
+    #[error("the last changes could not be written to the tables: {0}")]
     Checkpoint(Arc<Error>),
     #[error("a snapshot was not read for too long; it has to be asked for again")]
     SnapshotGone,

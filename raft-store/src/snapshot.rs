@@ -1,11 +1,9 @@
-//! Snapshots of a group: its rows at one applied index, in a file of our own [mod@format].
+//! Snapshots of a group: its rows at one applied index, as a [sorted table](crate::table::sstable).
 //!
 //! The tables themselves are what a snapshot would be, so "building" one only makes them durable. Rows are
-//! written to a file when a member needs them: from a view that is pinned, while applies go on. A received
-//! snapshot is a whole, synced and checked file before anything of it is [installed](install).
-
-mod format;
-pub(crate) mod install;
+//! written to a file when a member needs them: from a view that is pinned, while applies go on. The file that
+//! arrives there is checked as a whole, and then it is that member's table for the group: laid over all others, and
+//! clearing what they had. So all of it is installed or nothing, and no row is written again.
 
 use std::{
     fmt, io,
@@ -19,73 +17,22 @@ use bytes::Bytes;
 
 use crate::{
     Error,
-    disk::{Disk, DiskFile},
-    table::{KeyRange, View},
+    table::{
+        KeyRange, Mark, Tables, View,
+        checkpoint::Flusher,
+        shelf::{NewFile, Shelf},
+        sstable::{About, SsTable},
+    },
 };
 
-const FOLDER: &str = "snapshots";
 /// Pieces in which a snapshot travels.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// The folder of snapshots on their way out or in. What is in there when the store opens is left over.
-pub(crate) struct Snapshots {
-    disk: Arc<dyn Disk>,
-    next: AtomicU64,
+/// How many snapshots went out and came in.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotMetrics {
     pub(crate) written: AtomicU64,
     pub(crate) installed: AtomicU64,
-}
-
-impl Snapshots {
-    pub(crate) fn new(disk: Arc<dyn Disk>) -> Result<Snapshots, Error> {
-        disk.create_folder(FOLDER).map_err(Error::io(FOLDER))?;
-        Ok(Snapshots {
-            disk,
-            next: AtomicU64::new(1),
-            written: AtomicU64::new(0),
-            installed: AtomicU64::new(0),
-        })
-    }
-
-    pub(crate) fn remove_left_over(&self) -> Result<(), Error> {
-        for name in self.disk.list(FOLDER).map_err(Error::io(FOLDER))? {
-            let path = format!("{FOLDER}/{name}");
-            self.disk.remove(&path).map_err(Error::io(path))?;
-        }
-        Ok(())
-    }
-
-    /// A file to receive a snapshot into.
-    pub(crate) fn receive(&self) -> io::Result<SnapshotWriter> {
-        Ok(SnapshotWriter { file: self.new_file("in")?, at: 0 })
-    }
-
-    fn new_file(&self, kind: &str) -> io::Result<Arc<SnapshotFile>> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = format!("{FOLDER}/{kind}-{number}");
-        let file = self.disk.open(&path)?;
-        file.set_bytes(0)?;
-        Ok(Arc::new(SnapshotFile { disk: self.disk.clone(), path, file }))
-    }
-}
-
-/// A file that goes when nobody needs it any more.
-struct SnapshotFile {
-    disk: Arc<dyn Disk>,
-    path: String,
-    file: Arc<dyn DiskFile>,
-}
-
-impl SnapshotFile {
-    fn read_all(&self, row: impl FnMut(Vec<u8>, Bytes) -> io::Result<()>) -> io::Result<u64> {
-        format::read(&*self.file, row)
-    }
-}
-
-impl Drop for SnapshotFile {
-    fn drop(&mut self) {
-        // What can't be removed now is removed at the next start.
-        let _ = self.disk.remove(&self.path);
-    }
 }
 
 /// A group's rows at one index.
@@ -99,7 +46,7 @@ enum State {
     Unreadable,
     /// The rows are where they were, and stay there until this is let go.
     Pinned(Source),
-    File(Arc<SnapshotFile>),
+    File(Arc<NewFile>),
     Failed(String),
 }
 
@@ -107,7 +54,8 @@ pub(crate) struct Source {
     pub(crate) group: u64,
     pub(crate) view: View,
     pub(crate) ranges: Vec<KeyRange>,
-    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) shelf: Arc<Shelf>,
+    pub(crate) metrics: Arc<SnapshotMetrics>,
 }
 
 impl SnapshotData {
@@ -134,7 +82,7 @@ impl SnapshotData {
             return Err(unreadable());
         }
         let mut data = Some(self.clone());
-        let mut file: Option<Arc<SnapshotFile>> = None;
+        let mut file: Option<Arc<NewFile>> = None;
         let mut at = 0;
         Ok(std::iter::from_fn(move || {
             if let Some(data) = data.take() {
@@ -145,7 +93,7 @@ impl SnapshotData {
             }
             let open = file.as_ref()?;
             let mut chunk = vec![0; CHUNK_BYTES];
-            match open.file.read_at(at, &mut chunk) {
+            match open.file().read_at(at, &mut chunk) {
                 Ok(0) => None,
                 Ok(read) => {
                     at += read as u64;
@@ -161,7 +109,7 @@ impl SnapshotData {
     }
 
     /// The rows as a file: written now, if they are not yet.
-    fn file(&self) -> io::Result<Arc<SnapshotFile>> {
+    fn file(&self) -> io::Result<Arc<NewFile>> {
         let mut state = self.lock();
         let source = match std::mem::replace(&mut *state, State::Unreadable) {
             State::Pinned(source) => source,
@@ -199,36 +147,85 @@ impl fmt::Debug for SnapshotData {
 }
 
 impl Source {
-    fn write(self) -> io::Result<Arc<SnapshotFile>> {
-        let file = self.snapshots.new_file("out")?;
-        let mut writer = format::Writer::begin(&*file.file)?;
+    fn write(mut self) -> io::Result<Arc<NewFile>> {
+        let file = self.shelf.new_file()?;
+        let mut writer = file.writer();
+        self.ranges.sort_by(|one, other| one.from.cmp(&other.from));
         for range in &self.ranges {
-            self.view.read::<io::Error>(range, |key, value| writer.put(&key, &value.to_bytes()))?;
+            self.view.read(range, |key, value| writer.put(&key, Some(&value.to_bytes()), false))?;
         }
-        let rows = writer.end()?;
-        self.snapshots.written.fetch_add(1, Ordering::Relaxed);
+        let rows = writer.finish(About::default())?.rows();
+        self.metrics.written.fetch_add(1, Ordering::Relaxed);
         tracing::info!(group = self.group, rows, "wrote a snapshot for a member that is behind");
-        Ok(file)
+        Ok(Arc::new(file))
     }
 }
 
 /// A snapshot that is being received.
 pub struct SnapshotWriter {
-    file: Arc<SnapshotFile>,
+    file: NewFile,
     at: u64,
 }
 
 impl SnapshotWriter {
+    pub(crate) fn new(shelf: &Shelf) -> io::Result<SnapshotWriter> {
+        Ok(SnapshotWriter { file: shelf.new_file()?, at: 0 })
+    }
+
     pub fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.file.file.write_at(self.at, chunk)?;
+        self.file.file().write_at(self.at, chunk)?;
         self.at += chunk.len() as u64;
         Ok(())
     }
 
-    /// The whole file, synced and checked.
+    /// The whole file, checked.
     pub fn finish(self) -> io::Result<SnapshotData> {
-        self.file.file.sync_data()?;
-        self.file.read_all(|_, _| Ok(()))?;
-        Ok(SnapshotData::with(State::File(self.file)))
+        let table = self.file.open()?;
+        (0..table.blocks()).try_for_each(|block| table.block(block).map(drop))?;
+        Ok(SnapshotData::with(State::File(Arc::new(self.file))))
     }
+}
+
+pub(crate) struct Installation<'a> {
+    pub(crate) tables: &'a Tables,
+    pub(crate) flusher: &'a Flusher,
+    pub(crate) metrics: &'a SnapshotMetrics,
+    pub(crate) group: u64,
+    pub(crate) ranges: Vec<KeyRange>,
+    pub(crate) mark: Mark,
+}
+
+impl Installation<'_> {
+    pub(crate) fn run(self, snapshot: &SnapshotData) -> Result<(), Error> {
+        let failed = Error::io("a snapshot");
+        let file = self.own(snapshot).map_err(failed)?;
+        check(&self.ranges, &file.open()?)?;
+        self.flusher.install(self.tables, &file, self.ranges, self.group, &self.mark)?;
+        self.metrics.installed.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The snapshot as a file of this store.
+    fn own(&self, snapshot: &SnapshotData) -> io::Result<Arc<NewFile>> {
+        let file = snapshot.file()?;
+        if self.flusher.shelf.has(&file) {
+            return Ok(file);
+        }
+        let mut copy = SnapshotWriter::new(&self.flusher.shelf)?;
+        for chunk in snapshot.chunks()? {
+            copy.write(&chunk?)?;
+        }
+        copy.finish()?.file()
+    }
+}
+
+/// Whether a table has rows of one group alone.
+fn check(ranges: &[KeyRange], table: &SsTable) -> Result<(), Error> {
+    let is_own = |key: &[u8]| ranges.iter().any(|range| *range.from <= *key && *key < *range.to);
+    for block in 0..table.blocks() {
+        if !table.block(block)?.iter().all(|row| is_own(&row.key)) {
+            return Err(Error::Tables("a snapshot has a row of another group".to_owned()));
+        }
+    }
+    Ok(())
 }

@@ -20,8 +20,8 @@ use openraft::{
 use crate::{
     group::LogStore,
     running_hash::RunningHash,
-    snapshot::{SnapshotData, Snapshots, Source, install::Installation},
-    table::{Batch, Mark, Tables, checkpoint::Mover},
+    snapshot::{Installation, SnapshotData, SnapshotMetrics, Source},
+    table::{Batch, Mark, Tables, checkpoint::Flusher},
     types::{Machine, Types},
 };
 
@@ -30,8 +30,8 @@ pub struct StateMachine {
     pub(crate) machine: Arc<dyn Machine>,
     pub(crate) log: LogStore,
     pub(crate) tables: Tables,
-    pub(crate) mover: Arc<Mover>,
-    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) flusher: Arc<Flusher>,
+    pub(crate) metrics: Arc<SnapshotMetrics>,
     pub(crate) mark: Mark,
     pub(crate) running_hash: RunningHash,
     /// The index of the last snapshot.
@@ -110,11 +110,11 @@ impl RaftStateMachine<Types> for StateMachine {
             membership: Arc::new(meta.last_membership.clone()),
             installed: meta.last_log_id.map(|log_id| log_id.index),
         };
-        let (tables, mover, snapshots) = (self.tables.clone(), self.mover.clone(), self.snapshots.clone());
+        let (tables, flusher, metrics) = (self.tables.clone(), self.flusher.clone(), self.metrics.clone());
         let (group, ranges, installed) = (self.group, self.machine.ranges(self.group), mark.clone());
         let work = move || {
-            let (tables, mover, snapshots) = (&tables, &*mover, &*snapshots);
-            Installation { tables, mover, snapshots, group, ranges, mark }.run(&snapshot)
+            let (tables, flusher, metrics) = (&tables, &*flusher, &*metrics);
+            Installation { tables, flusher, metrics, group, ranges, mark }.run(&snapshot)
         };
         tokio::task::spawn_blocking(work).await.map_err(io::Error::other)??;
         self.snapshot.store(installed.index().unwrap_or_default(), Ordering::Relaxed);
@@ -134,7 +134,8 @@ impl RaftStateMachine<Types> for StateMachine {
             group: self.group,
             view: self.tables.pin(),
             ranges: self.machine.ranges(self.group),
-            snapshots: self.snapshots.clone(),
+            shelf: self.flusher.shelf.clone(),
+            metrics: self.metrics.clone(),
         });
         Ok(Some(SnapshotOf::<Types, _> { meta: self.meta(), snapshot }))
     }

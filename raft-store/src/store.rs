@@ -21,12 +21,14 @@ use crate::{
     },
     group::LogStore,
     running_hash::{RunningHash, SpanHash},
-    snapshot::{SnapshotWriter, Snapshots},
+    snapshot::{SnapshotMetrics, SnapshotWriter},
     state::StateMachine,
     table::{
         OrderedTable, Tables,
-        checkpoint::{self, CheckpointOptions, Checkpointer, Mover},
-        scrub::Scrubber,
+        checkpoint::{self, CheckpointOptions, Checkpointer, Flusher},
+        compaction::Compactor,
+        settle::Settler,
+        shelf::Shelf,
         sled_table::SledTable,
     },
     types::Machine,
@@ -64,8 +66,9 @@ pub struct Store {
 struct Inner {
     wal: Wal,
     tables: Tables,
-    mover: Arc<Mover>,
-    snapshots: Arc<Snapshots>,
+    flusher: Arc<Flusher>,
+    settler: Arc<Settler>,
+    snapshots: Arc<SnapshotMetrics>,
     running_hashes: Mutex<BTreeMap<u64, RunningHash>>,
     /// Groups that are in the log and not opened yet.
     recovered: Mutex<BTreeMap<u64, Recovered>>,
@@ -73,7 +76,8 @@ struct Inner {
     /// Set when entries were purged.
     purged: Arc<AtomicBool>,
     may_lack_end: bool,
-    checkpointer: Mutex<Option<JoinHandle<()>>>,
+    /// The checkpointer and the compactor.
+    threads: Mutex<Vec<JoinHandle<()>>>,
     waits: Waits,
     /// Held for as long as the store is open.
     _lock: Lock,
@@ -95,6 +99,13 @@ pub struct StoreMetrics {
     pub checkpoints_failed: u64,
     pub checkpoint_rows: u64,
     pub checkpoint_bytes: u64,
+    /// Sorted tables, and the bytes of their files.
+    pub sorted_tables: u64,
+    pub sorted_bytes: u64,
+    /// Bytes that compaction has written.
+    pub merged_bytes: u64,
+    /// Rows that have come to rest in sled.
+    pub settled_rows: u64,
     pub snapshots_written: u64,
     pub snapshots_installed: u64,
 }
@@ -123,28 +134,34 @@ impl Store {
         let waits = Waits::default();
         let disk: Arc<dyn Disk> = Arc::new(WatchedDisk { disk, waits: waits.clone() });
         let base: Arc<dyn OrderedTable> = Arc::new(WatchedTable::new(base, waits.clone()));
-        let journal = checkpoint::open_journal(&*disk)?;
-        let scrubber = Scrubber::open(&*base)?;
-        let was_interrupted = checkpoint::finish_interrupted(&journal, &scrubber, &*base)?;
-        let snapshots = Arc::new(Snapshots::new(disk.clone())?);
-        snapshots.finish_interrupted(&*base, &scrubber)?;
-        scrubber.opened(&*base, was_interrupted)?;
-        let marks = checkpoint::read_marks(&*base)?;
+        let shelf = Arc::new(Shelf::new(disk.clone())?);
+        let settler = Arc::new(Settler::open(&*disk, base.clone())?);
+        let sorted = shelf.open_all(settler.scrubber.last().0)?;
+        let is_settling = settler.resume(sorted.first())?;
+        settler.scrubber.opened(&*base, is_settling)?;
+        let marks = match sorted.last() {
+            Some(newest) => newest.about().marks.clone(),
+            None => checkpoint::read_marks(&*base)?,
+        };
+        let last = sorted.last().map_or(settler.scrubber.last().0, |newest| newest.about().last);
         let (wal, recovered) = wal::open(disk, options.wal, options.may_lack_end)?;
-        let tables = Tables::new(base, marks, options.checkpoint.overlay_bytes_max);
+        let is_base_used = settler.scrubber.last().0 > 0 || is_settling;
+        let overlay_bytes_max = options.checkpoint.overlay_bytes_max;
+        let tables = Tables::new(base, is_base_used, sorted, marks, overlay_bytes_max);
         let barrier = wal.clone();
-        let mover = Arc::new(Mover { journal, scrubber, log_barrier: Box::new(move || barrier.barrier()) });
+        let flusher = Arc::new(Flusher::new(shelf.clone(), last, Box::new(move || barrier.barrier())));
         let inner = Arc::new(Inner {
             wal,
             tables: tables.clone(),
-            mover: mover.clone(),
-            snapshots,
+            flusher: flusher.clone(),
+            settler: settler.clone(),
+            snapshots: Arc::default(),
             running_hashes: Mutex::default(),
             recovered: Mutex::new(recovered),
             groups: Mutex::default(),
             purged: Arc::default(),
             may_lack_end: options.may_lack_end,
-            checkpointer: Mutex::default(),
+            threads: Mutex::default(),
             waits,
             _lock: lock,
         });
@@ -154,9 +171,12 @@ impl Store {
                 inner.tidy(is_wanted);
             }
         });
-        let checkpointer = Checkpointer { tables, mover, options: options.checkpoint, tidy };
-        let thread = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
-        *inner.checkpointer.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+        let checkpointer =
+            Checkpointer { tables: tables.clone(), flusher, options: options.checkpoint, tidy };
+        let compactor = Compactor { tables, shelf, settler, options: options.checkpoint, is_settling };
+        let checkpointer = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
+        inner.threads().push(checkpointer);
+        inner.threads().push(compactor.start().map_err(Error::io("the compaction thread"))?);
         Ok(Store { inner })
     }
 
@@ -181,8 +201,8 @@ impl Store {
             machine,
             log: log.clone(),
             tables: inner.tables.clone(),
-            mover: inner.mover.clone(),
-            snapshots: inner.snapshots.clone(),
+            flusher: inner.flusher.clone(),
+            metrics: inner.snapshots.clone(),
             snapshot: Arc::new(AtomicU64::new(mark.index().unwrap_or_default())),
             mark,
             running_hash: inner.running_hashes().entry(group).or_default().clone(),
@@ -218,7 +238,7 @@ impl Store {
     /// The rows are not those that they should be, as other members can tell. The node can't go on, and every later
     /// start says so.
     pub fn condemn(&self, why: &str) -> Result<(), Error> {
-        self.inner.tables.condemn(&self.inner.mover.scrubber, why)
+        self.inner.tables.condemn(&self.inner.settler.scrubber, why)
     }
 
     /// By group, if the log takes more than it should: its last entry that should go, once it is in a snapshot.
@@ -236,12 +256,12 @@ impl Store {
 
     /// A file to receive a snapshot into.
     pub fn receive_snapshot(&self) -> io::Result<SnapshotWriter> {
-        self.inner.snapshots.receive()
+        SnapshotWriter::new(&self.inner.flusher.shelf)
     }
 
     pub fn metrics(&self) -> StoreMetrics {
         let (wal, made) = (self.inner.wal.metrics(), self.inner.tables.checkpoint_metrics());
-        let read = WalMetrics::read;
+        let (read, sorted) = (WalMetrics::read, self.inner.tables.sorted());
         StoreMetrics {
             log_records: read(&wal.records),
             log_batches: read(&wal.batches),
@@ -254,6 +274,10 @@ impl Store {
             checkpoints_failed: read(&made.failed),
             checkpoint_rows: read(&made.rows),
             checkpoint_bytes: read(&made.bytes),
+            sorted_tables: sorted.len() as u64,
+            sorted_bytes: sorted.iter().map(|table| table.bytes()).sum(),
+            merged_bytes: read(&made.merged_bytes),
+            settled_rows: read(&made.settled_rows),
             snapshots_written: read(&self.inner.snapshots.written),
             snapshots_installed: read(&self.inner.snapshots.installed),
         }
@@ -334,12 +358,17 @@ impl Inner {
         self.recovered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn threads(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
+        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn stop(&self) -> Result<(), Error> {
         self.wal.lose_patience();
         self.tables.close();
-        let thread = self.checkpointer.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if thread.is_some_and(|thread| thread.join().is_err()) {
-            return Err(Error::ThreadDied("checkpointing"));
+        let threads = std::mem::take(&mut *self.threads());
+        let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
+        if ended.iter().any(Result::is_err) {
+            return Err(Error::ThreadDied("checkpointing or compaction"));
         }
         self.wal.close()
     }

@@ -1,28 +1,38 @@
-//! The tables: ordered rows, in memory first, in sled after a checkpoint.
+//! The tables: ordered rows, in memory first, then in sorted files, in sled when they have come to rest.
 //!
 //! An apply changes the *active* overlay, a sorted map in memory, and nothing else. From time to time that
-//! overlay is frozen and moved to the durable table as a whole ([`checkpoint`]), while a new one takes the
-//! writes. A row that comes and goes between two checkpoints never touches the disk, and a [`Deferred`] row
-//! is not even encoded. Readers see the active overlay, the frozen ones and the durable table merged.
+//! overlay is frozen and written out as a sorted table ([`checkpoint`]), while a new one takes the writes. A row that
+//! comes and goes between two checkpoints never touches the disk, and a [`Deferred`] row is not even encoded.
+//! Sorted tables of about the same size are [made one](compaction), which rids them of rows that have changed or gone
+//! since. When they have become large, the rows of the oldest [come to rest](settle) in sled. Readers see all of
+//! these layers merged.
 //!
-//! No lock is held while the durable table is read or written, so neither applies nor readers wait for it.
-//! What keeps a look at all layers consistent is that the durable table only ever changes to what a frozen
-//! overlay already says; when a newer overlay is frozen, the generation changes, and readers look again.
+//! No lock is held while the disk is read or written, so neither applies nor readers wait for it. What keeps a look at
+//! all layers consistent is that sorted tables never change, and that the durable table only ever changes to what one
+//! of them already says; when a newer overlay is frozen or written, the generation changes, and readers look again.
 
 mod batch;
 pub mod checkpoint;
-mod journal;
+pub(crate) mod compaction;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory_table;
+mod merge;
 mod pin;
 mod scan;
 pub(crate) mod scrub;
+pub(crate) mod settle;
+pub(crate) mod shelf;
 pub mod sled_table;
+pub(crate) mod sstable;
 
 use std::{
     any::Any,
     collections::{BTreeMap, btree_map::Entry},
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    ops::Range,
+    sync::{
+        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -32,6 +42,8 @@ pub use batch::Batch;
 pub(crate) use pin::View;
 pub use scan::Scan;
 
+use scan::Sought;
+use sstable::{KeyHash, SsTable};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Error, codec, keys, types::Types};
@@ -99,14 +111,9 @@ pub trait OrderedTable: Send + Sync + 'static {
     /// Puts and removes rows, in order. Readers may see some of them before others.
     fn write(&self, rows: &[Row]) -> Result<(), Error>;
     fn flush(&self) -> Result<(), Error>;
-    /// The hash (`xxh3_64`) of a row's value.
-    fn value_hash(&self, key: &[u8]) -> Result<Option<u64>, Error> {
-        Ok(self.get(key)?.map(|value| xxh3_64(&value)))
-    }
-    /// Little will happen for a while: memory that is not needed may go. Says whether all of it has gone, or another
-    /// call would find more.
-    fn rest(&self) -> Result<bool, Error> {
-        Ok(true)
+    /// The hashes (`xxh3_64`) of the values of some rows, whose keys are in order.
+    fn value_hashes(&self, keys: &[&[u8]]) -> Result<Vec<Option<u64>>, Error> {
+        keys.iter().map(|key| Ok(self.get(key)?.map(|value| xxh3_64(&value)))).collect()
     }
 }
 
@@ -165,15 +172,16 @@ impl Mark {
 
 pub(crate) type Marks = BTreeMap<u64, Mark>;
 
-/// The overlays, oldest last to be looked at, and how far they reflect the log.
+/// All layers above the durable table, and how far they reflect the log.
 #[derive(Default)]
 pub(crate) struct Layers {
     active: Overlay,
     active_bytes: usize,
-    /// Oldest first.
+    /// Oldest first, as the next ones.
     frozen: Vec<Arc<Frozen>>,
+    sorted: Arc<Vec<Arc<SsTable>>>,
     marks: Marks,
-    /// Changes whenever the durable table may come to say something new.
+    /// Changes whenever what is on the disk may come to say something new.
     generation: u64,
 }
 
@@ -207,14 +215,23 @@ pub struct Tables {
 struct Shared {
     layers: RwLock<Layers>,
     base: Arc<dyn OrderedTable>,
+    /// Whether the durable table has rows, or is about to.
+    is_base_used: AtomicBool,
     checkpoints: checkpoint::Checkpoints,
 }
 
 impl Tables {
-    pub(crate) fn new(base: Arc<dyn OrderedTable>, marks: Marks, overlay_bytes_max: usize) -> Tables {
+    pub(crate) fn new(
+        base: Arc<dyn OrderedTable>,
+        is_base_used: bool,
+        sorted: Vec<Arc<SsTable>>,
+        marks: Marks,
+        overlay_bytes_max: usize,
+    ) -> Tables {
         let checkpoints = checkpoint::Checkpoints::new(&marks, overlay_bytes_max);
-        let layers = RwLock::new(Layers { marks, ..Layers::default() });
-        Tables { shared: Arc::new(Shared { layers, base, checkpoints }) }
+        let layers = RwLock::new(Layers { sorted: Arc::new(sorted), marks, ..Layers::default() });
+        let is_base_used = AtomicBool::new(is_base_used);
+        Tables { shared: Arc::new(Shared { layers, base, is_base_used, checkpoints }) }
     }
 
     fn layers(&self) -> RwLockReadGuard<'_, Layers> {
@@ -226,7 +243,7 @@ impl Tables {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<Value> {
-        {
+        let sorted = {
             let layers = self.layers();
             if let Some(found) = layers.active.get(key) {
                 return found.value.clone();
@@ -234,19 +251,44 @@ impl Tables {
             if let Some(found) = layers.frozen.iter().rev().find_map(|frozen| frozen.rows.get(key)) {
                 return found.value.clone();
             }
+            layers.sorted.clone()
+        };
+        self.stored(key, &sorted).unwrap_or_else(|error| self.lost(error))
+    }
+
+    fn stored(&self, key: &[u8], sorted: &[Arc<SsTable>]) -> Result<Option<Value>, Error> {
+        let hash = KeyHash::of(key);
+        for table in sorted.iter().rev() {
+            if let Some(found) = table.get(key, hash)? {
+                return Ok(found.value);
+            }
+            if table.about().clears(key) {
+                return Ok(None);
+            }
         }
-        let found = self.shared.base.get(&keys::user(key)).unwrap_or_else(|error| self.lost(error));
-        found.map(Value::Bytes)
+        let Some(base) = self.base_if_used() else { return Ok(None) };
+        Ok(base.get(&keys::user(key))?.map(Value::Bytes))
     }
 
     /// Rows of a range in order.
     pub fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Scan {
-        Scan::new(self.clone(), from, to, false)
+        Scan::new(self.clone(), KeyRange { from, to }.into(), false)
     }
 
     /// Rows of a range, last first.
     pub fn scan_back(&self, from: Vec<u8>, to: Vec<u8>) -> Scan {
-        Scan::new(self.clone(), from, to, true)
+        Scan::new(self.clone(), KeyRange { from, to }.into(), true)
+    }
+
+    /// Rows whose keys are `beginning` and one of these numbers in eight bytes (big-endian), in order. Tables without
+    /// any need not be read, so it costs far less than a scan; rows whose keys have another length may be left out.
+    pub fn scan_numbered(&self, beginning: &[u8], numbers: Range<u64>) -> Scan {
+        Scan::new(self.clone(), Sought::numbered(beginning, numbers), false)
+    }
+
+    /// The same, last first.
+    pub fn scan_numbered_back(&self, beginning: &[u8], numbers: Range<u64>) -> Scan {
+        Scan::new(self.clone(), Sought::numbered(beginning, numbers), true)
     }
 
     /// The index up to which a group's rows reflect its log, or none if nothing was applied yet.
@@ -265,6 +307,48 @@ impl Tables {
 
     pub(crate) fn base(&self) -> &dyn OrderedTable {
         &*self.shared.base
+    }
+
+    /// The durable table, unless there is nothing in it. To be asked behind a look at the other layers.
+    fn base_if_used(&self) -> Option<Arc<dyn OrderedTable>> {
+        self.shared.is_base_used.load(Ordering::Acquire).then(|| self.shared.base.clone())
+    }
+
+    pub(crate) fn sorted(&self) -> Arc<Vec<Arc<SsTable>>> {
+        self.layers().sorted.clone()
+    }
+
+    /// Makes the active overlay a frozen one, and gives all that are frozen, with how far they reflect the log.
+    fn freeze(&self) -> (Vec<Arc<Frozen>>, Marks) {
+        let mut layers = self.layers_mut();
+        layers.freeze();
+        let frozen = (layers.frozen.clone(), layers.marks.clone());
+        drop(layers);
+        self.shared.checkpoints.frozen();
+        frozen
+    }
+
+    /// Frozen overlays are a table on the disk now.
+    fn flushed(&self, frozen: &[Arc<Frozen>], table: Arc<SsTable>) {
+        let mut layers = self.layers_mut();
+        layers.generation += 1;
+        layers.frozen.retain(|layer| !frozen.iter().any(|flushed| Arc::ptr_eq(layer, flushed)));
+        Arc::make_mut(&mut layers.sorted).push(table);
+    }
+
+    /// A group's rows are those of a table that nobody has seen before.
+    fn installed(&self, table: Arc<SsTable>, group: u64, mark: &Mark) {
+        self.flushed(&[], table);
+        self.layers_mut().marks.insert(group, mark.clone());
+    }
+
+    /// Tables that follow each other are one now, or are in the durable table.
+    fn replaced(&self, old: &[Arc<SsTable>], new: Option<Arc<SsTable>>) {
+        let mut layers = self.layers_mut();
+        let sorted = Arc::make_mut(&mut layers.sorted);
+        let from = sorted.iter().position(|table| Arc::ptr_eq(table, &old[0]));
+        let from = from.expect("only compaction removes tables");
+        sorted.splice(from..from + old.len(), new);
     }
 
     /// Makes the writes of a batch visible, together with how far its group has come.

@@ -59,6 +59,15 @@ pub fn server_binary(workspace: &Workspace, build: Build) -> Result<PathBuf> {
     binary(workspace, "everlog", build)
 }
 
+/// Builds the examples of the client and its side of the cross-replay, beside the server that tests run.
+pub fn client_programs(workspace: &Workspace) -> Result<()> {
+    let build = ["build", "--workspace", "--examples", "--bin", "everlog-cross-replay"];
+    if !stream(&mut workspace.cargo(build), BUILD_LIMIT, |_| {})?.success() {
+        bail!("the programs of the client do not build");
+    }
+    component("fmt", "rustfmt")
+}
+
 /// Builds a program of the workspace and says where it is.
 pub fn binary(workspace: &Workspace, name: &str, build: Build) -> Result<PathBuf> {
     // Cargo chooses the features of dependencies by the packages and the kinds of targets that are built. For tests

@@ -75,7 +75,8 @@ impl Workspace {
         let mut names = Vec::new();
         for entry in fs::read_dir(&path).with_context(|| format!("list {}", path.display()))? {
             let file = entry?.path();
-            if file.extension().is_some_and(|extension| extension == "rs")
+            let is_source = file.extension().is_some_and(|extension| extension == "rs");
+            if (is_source || file.join("main.rs").is_file())
                 && let Some(name) = file.file_stem().and_then(|name| name.to_str())
             {
                 names.push(name.to_owned());
@@ -110,4 +111,18 @@ pub fn cache_dir() -> Result<PathBuf> {
     let folder = base.join("everlog");
     fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
     Ok(folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_is_a_file_or_a_folder_with_a_main() -> Result<()> {
+        let workspace = Workspace::find()?;
+        let node = workspace.tests_in("node")?;
+        assert!(node.contains(&"processes".into()) && node.contains(&"raft".into()), "{node:?}");
+        assert!(!workspace.tests_in("client")?.contains(&"histories".into()));
+        Ok(())
+    }
 }

@@ -76,10 +76,11 @@ pub struct Options {
     json: bool,
 }
 
-/// Plays in a folder that does not exist yet, and fails if anything went wrong: then the folder has the evidence.
+/// Plays in a folder, and fails if anything went wrong: then the folder has the evidence. One that the user names must
+/// be new.
 pub async fn run(options: &Options, folder: &Path) -> anyhow::Result<()> {
     anyhow::ensure!(
-        !folder.exists(),
+        options.data_dir.is_none() || !folder.exists(),
         "{} exists; the demo wants a new folder, or it would count old charges",
         folder.display()
     );

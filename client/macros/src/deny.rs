@@ -42,8 +42,13 @@ const RULES: &[Rule] = &[
     Rule { path: &["std", "env"], instead: OUTSIDE },
     Rule { path: &["std", "net"], instead: OUTSIDE },
     Rule { path: &["std", "process"], instead: OUTSIDE },
-    Rule { path: &["fs", "*"], instead: OUTSIDE },
-    Rule { path: &["env", "*"], instead: OUTSIDE },
+    // Somebody may have modules of these names.
+    Rule { path: &["fs", "read"], instead: OUTSIDE },
+    Rule { path: &["fs", "read_to_string"], instead: OUTSIDE },
+    Rule { path: &["fs", "write"], instead: OUTSIDE },
+    Rule { path: &["env", "var"], instead: OUTSIDE },
+    Rule { path: &["env", "vars"], instead: OUTSIDE },
+    Rule { path: &["env", "args"], instead: OUTSIDE },
     Rule { path: &["reqwest", "*"], instead: OUTSIDE },
 ];
 
@@ -156,6 +161,7 @@ mod tests {
             errors(quote! {
                 let rand = cx.random();
                 let env = sub.env;
+                let retries = config::env::retries();
                 let map = BTreeMap::new();
                 let when = SystemTime::UNIX_EPOCH;
                 cx.sleep(d).await?;

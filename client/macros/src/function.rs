@@ -1,8 +1,9 @@
 //! `#[workflow]` and `#[activity]`.
 //!
-//! Each turns the function into a unit type of the same name, so that one name carries the types of the
-//! arguments, the result and the error to every place where it is used. A unit type cannot be called, so
-//! calling an activity directly, around the history, does not compile.
+//! Each turns the function into a type of the same name, so that one name carries the types of the
+//! arguments, the result and the error to every place where it is used. A function without arguments makes its value:
+//! a name of a function can be used again by a variable, which that of a constant could not. The type cannot be called,
+//! so calling an activity directly, around the history, does not compile.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
@@ -11,10 +12,10 @@ use syn::parse::Parser;
 use syn::spanned::Spanned;
 use syn::{Attribute, FnArg, ItemFn, LitFloat, LitInt, LitStr, ReturnType, Type};
 
-use crate::{deny, duration};
+use crate::{deny, duration, tail};
 
 pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
-    let function: ItemFn = syn::parse2(item)?;
+    let mut function: ItemFn = syn::parse2(item)?;
     let mut name = None;
     let mut unchecked = false;
     let parser = syn::meta::parser(|meta| {
@@ -32,6 +33,7 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
     if !unchecked {
         deny::check(function.block.to_token_stream())?;
     }
+    tail::convert(&mut function.block);
     let parts = Parts::new(&function, "Cx")?;
     if parts.context.is_none() {
         return Err(syn::Error::new(
@@ -200,7 +202,13 @@ impl<'a> Parts<'a> {
             #(#docs)*
             #[allow(non_camel_case_types)]
             #[derive(Clone, Copy, Debug)]
-            #vis struct #name;
+            #vis struct #name {}
+
+            #(#conditions)*
+            #[doc(hidden)]
+            #vis const fn #name() -> #name {
+                #name {}
+            }
 
             #(#conditions)*
             #(#lints)*

@@ -5,6 +5,8 @@ mod combine;
 mod deny;
 mod duration;
 mod function;
+mod tail;
+mod test;
 
 use proc_macro::TokenStream;
 
@@ -13,6 +15,8 @@ use proc_macro::TokenStream;
 /// The function's name becomes a value and a type that stand for the workflow: `worker.workflow(name)`,
 /// `client.start(name, input)`, `client.handle::<name>(id)`. Options: `name = "..."` sets the name on the
 /// wire; `unchecked` lifts the ban on things that differ from one replay to the next.
+///
+/// A call, or `results.into_iter().collect()`, may be the last expression: its error is converted as by `?`.
 #[proc_macro_attribute]
 pub fn workflow(options: TokenStream, item: TokenStream) -> TokenStream {
     finish(function::workflow(options.into(), item.into()))
@@ -26,6 +30,14 @@ pub fn workflow(options: TokenStream, item: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn activity(options: TokenStream, item: TokenStream) -> TokenStream {
     finish(function::activity(options.into(), item.into()))
+}
+
+/// Makes a test of an `async fn(env: &Env)`, which has a server of its own; see the crate `everlog-testing`.
+///
+/// Options: `nodes = 3` (or 5) is a cluster whose leader dies, and `seed = 7` says when.
+#[proc_macro_attribute]
+pub fn test(options: TokenStream, item: TokenStream) -> TokenStream {
+    finish(test::test(options.into(), item.into()))
 }
 
 /// Makes an error fit for the wire. `#[retryable(false)]` on the type or on a variant forbids another attempt.

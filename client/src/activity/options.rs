@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use everlog_proto::api::common::v1::Priority;
+
 use crate::retry::Retry;
 
 /// The options of a call. The attribute `#[activity(..)]` gives their defaults.
@@ -19,6 +21,10 @@ pub struct ActivityOptions {
     pub heartbeat: Option<Duration>,
     /// When a failed attempt is repeated.
     pub retry: Option<Retry>,
+    /// Whether a call that is cancelled waits until the activity has stopped, although it has no heartbeat timeout.
+    pub wait_cancelled: bool,
+    /// Who gets a worker first; the workflow's own priority if none is given.
+    pub priority: Option<Priority>,
     /// What the call is for.
     pub summary: Option<String>,
 }

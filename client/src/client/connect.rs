@@ -8,9 +8,11 @@ use std::time::Duration;
 use everlog_proto::api::workflowservice::v1::GetSystemInfoRequest;
 use tonic::Code;
 
-use super::pool::{Plan, Pool, rpc};
+use super::pool::{Plan, Pool, Settings, Tls, rpc};
 use super::{Client, DEFAULT_QUEUE};
+use crate::codec::{Codecs, PayloadCodec};
 use crate::error::ClientError;
+use crate::interceptor::{Interceptor, Interceptors};
 
 /// How long calls are tried, unless the client says otherwise.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -67,6 +69,10 @@ pub struct Connect {
     identity: Option<String>,
     queue: String,
     deadline: Duration,
+    codecs: Codecs,
+    interceptors: Interceptors,
+    headers: Vec<(String, String)>,
+    tls: Tls,
     lazy: bool,
 }
 
@@ -78,35 +84,105 @@ impl Connect {
             identity: None,
             queue: DEFAULT_QUEUE.into(),
             deadline: DEADLINE,
+            codecs: Codecs::default(),
+            interceptors: Interceptors::default(),
+            headers: Vec::new(),
+            tls: Tls::default(),
             lazy: false,
         }
     }
 
     /// The namespace; `default` if none is named.
+    #[doc = example!(r#"let client = Client::connect(address).namespace("billing").await?;"#)]
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = namespace.into();
         self
     }
 
     /// The task queue on which this client starts workflows unless they name another.
+    #[doc = example!(r#"let client = Client::connect(address).queue("orders").await?;"#)]
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
         self.queue = queue.into();
         self
     }
 
     /// The name by which histories remember this client; the process id and a random part if none is given.
+    #[doc = example!(r#"let client = Client::connect(address).identity("billing-3").await?;"#)]
     pub fn identity(mut self, identity: impl Into<String>) -> Self {
         self.identity = Some(identity.into());
         self
     }
 
     /// How long a call is tried before it fails; ten seconds if nothing is said.
+    #[doc = example!("let client = Client::connect(address).deadline(MINUTE).await?;")]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
+    /// Changes all values on their way, such as by encryption. Of several codecs, the first is closest to the values:
+    /// compress before you encrypt.
+    #[doc = example!("let client = Client::connect(address).codec(codec::Compression).await?;")]
+    pub fn codec(mut self, codec: impl PayloadCodec) -> Self {
+        self.codecs.push(codec);
+        self
+    }
+
+    /// Sees, and may change, what this client and its workers do. Of several interceptors, the first is the outermost.
+    #[doc = example!(
+        "struct Metrics;",
+        "impl everlog_client::interceptor::Interceptor for Metrics {}",
+        "let client = Client::connect(address).interceptor(Metrics).await?;"
+    )]
+    pub fn interceptor(mut self, interceptor: impl Interceptor) -> Self {
+        self.interceptors.push(interceptor);
+        self
+    }
+
+    /// Sends a header with every call.
+    #[doc = example!(r#"let client = Client::connect(address).header("x-team", "billing").await?;"#)]
+    pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.headers.push((name.into(), value.into()));
+        self
+    }
+
+    /// Sends an API key with every call, as the header `authorization: Bearer ..`.
+    #[doc = example!(r#"let client = Client::connect(address).api_key(&std::env::var("API_KEY")?).await?;"#)]
+    pub fn api_key(self, key: &str) -> Self {
+        self.header("authorization", format!("Bearer {key}"))
+    }
+
+    /// Trusts servers whose certificates come from this authority (PEM), and no others.
+    #[doc = example!(
+        r#"let client = Client::connect(address).authority(std::fs::read_to_string("ca.pem")?).await?;"#
+    )]
+    #[cfg(feature = "tls")]
+    pub fn authority(mut self, certificate: impl Into<String>) -> Self {
+        self.tls.authority = Some(certificate.into());
+        self
+    }
+
+    /// Shows the servers this certificate (PEM), whose key is `key`.
+    #[doc = example!(
+        r#"let [certificate, key] = ["client.pem", "client.key"].map(std::fs::read_to_string);"#,
+        "let client = Client::connect(address).certificate(certificate?, key?).await?;"
+    )]
+    #[cfg(feature = "tls")]
+    pub fn certificate(mut self, certificate: impl Into<String>, key: impl Into<String>) -> Self {
+        self.tls.identity = Some((certificate.into(), key.into()));
+        self
+    }
+
+    /// The name that the servers' certificates have, if it is not the one in the address.
+    #[doc = example!(r#"let client = Client::connect(address).domain("cluster.example.com").await?;"#)]
+    #[cfg(feature = "tls")]
+    pub fn domain(mut self, name: impl Into<String>) -> Self {
+        self.tls.domain = Some(name.into());
+        self
+    }
+
     /// Does not wait for a node to answer: the first call will.
+    #[doc = example!("let client = Client::connect(address).lazy().await?;")]
     pub fn lazy(mut self) -> Self {
         self.lazy = true;
         self
@@ -117,7 +193,16 @@ impl Connect {
             let random = uuid::Uuid::new_v4().simple().to_string();
             format!("{}@{}", std::process::id(), &random[..8])
         });
-        let pool = Arc::new(Pool::new(self.addresses, self.namespace, identity, self.deadline)?);
+        let pool = Arc::new(Pool::new(Settings {
+            addresses: self.addresses,
+            namespace: self.namespace,
+            identity,
+            deadline: self.deadline,
+            codecs: self.codecs,
+            interceptors: self.interceptors,
+            headers: self.headers,
+            tls: self.tls,
+        })?);
         if !self.lazy {
             match rpc!(pool, Plan::quick(), get_system_info, GetSystemInfoRequest {}) {
                 Ok(_) => {}

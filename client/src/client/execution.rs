@@ -96,11 +96,15 @@ impl Execution {
     }
 
     /// A note that was given at the start.
+    #[doc = example!(r#"let note: Option<String> = handle.describe().await?.execution.memo("note");"#)]
     pub fn memo<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         codec::decode(self.memo.get(key)?).ok()
     }
 
     /// A search attribute.
+    #[doc = example!(
+        r#"let kilos: Option<i64> = handle.describe().await?.execution.search_attribute("Kilos");"#
+    )]
     pub fn search_attribute<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         codec::decode(self.search_attributes.get(name)?).ok()
     }

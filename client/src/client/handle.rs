@@ -21,17 +21,18 @@ use serde::de::DeserializeOwned;
 use super::execution::ExecutionStatus;
 use super::pool::{Plan, rpc};
 use super::start::detail;
-use super::{Client, Description};
+use super::{Client, Description, Update};
 use crate::codec::{self, CodecError};
 use crate::error::{AppError, CallError, ClientError, ResultError};
 use crate::failure;
+use crate::interceptor::Request;
 use crate::replay::run::STATE_QUERY;
 use crate::workflow::INBOX_SIGNAL;
 
 /// A long poll answers after 20 s at the latest.
-const LONG_POLL_ATTEMPT: Duration = Duration::from_secs(35);
+pub(super) const LONG_POLL_ATTEMPT: Duration = Duration::from_secs(35);
 /// How long a wait for a result bears that no node answers.
-const RESULT_SILENCE_MAX: Duration = Duration::from_secs(120);
+pub(super) const RESULT_SILENCE_MAX: Duration = Duration::from_secs(120);
 /// The server itself gives a query ten seconds.
 const QUERY_ATTEMPT: Duration = Duration::from_secs(15);
 const QUERY_TOTAL: Duration = Duration::from_secs(20);
@@ -61,6 +62,7 @@ impl<Out, E> Handle<Out, E> {
     }
 
     /// The workflow id.
+    #[doc = example!(r#"println!("started {}", handle.id());"#)]
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -68,22 +70,29 @@ impl<Out, E> Handle<Out, E> {
     /// The run that was started, if this handle came from a start. Messages and queries go to the
     /// current run all the same; only [`Handle::result`], [`Handle::describe`] and [`Handle::history`]
     /// begin with this one.
+    #[doc = example!(r#"println!("started run {:?}", handle.run_id());"#)]
     pub fn run_id(&self) -> Option<&str> {
         self.run_id.as_deref()
     }
 
     /// The same workflow, with [`Handle::result`], [`Handle::describe`] and [`Handle::history`] beginning
     /// at another of its runs.
+    #[doc = example!(
+        r#"let listed = client.list("").collect().await?.remove(0);"#,
+        "let history = client.handle_untyped(listed.id).run(listed.run_id).history().await?;"
+    )]
     pub fn run(self, run_id: impl Into<String>) -> Self {
         Self { run_id: Some(run_id.into()), ..self }
     }
 
     /// Sends a message to the workflow's inbox; `.await` sends it.
+    #[doc = example!(r#"handle.send("stop").await?;"#)]
     pub fn send(&self, message: impl Serialize) -> Signal {
         self.signal(INBOX_SIGNAL, message)
     }
 
     /// Sends a named signal; `.await` sends it.
+    #[doc = example!(r#"handle.signal("discount", 10).await?;"#)]
     pub fn signal(&self, name: &str, message: impl Serialize) -> Signal {
         Signal {
             client: self.client.clone(),
@@ -99,22 +108,32 @@ impl<Out, E> Handle<Out, E> {
         }
     }
 
+    /// Sends an update, which the workflow answers; `.await` sends it and waits for the answer.
+    #[doc = example!(r#"let total: u64 = handle.update("add", 250).await?;"#)]
+    pub fn update<T>(&self, name: &str, message: impl Serialize) -> Update<T> {
+        Update::new(&self.client, self.current(), name, codec::encode_one(&message))
+    }
+
     /// The state that the workflow last published.
+    #[doc = example!("let steps: Vec<String> = handle.state().await?;")]
     pub fn state<S: DeserializeOwned>(&self) -> Query<S> {
         self.query(STATE_QUERY)
     }
 
     /// Asks the workflow; `.await` asks.
+    #[doc = example!(r#"let total: u64 = handle.query("total").await?;"#)]
     pub fn query<T: DeserializeOwned>(&self, name: &str) -> Query<T> {
         self.ask(name, Ok(Payloads::default()))
     }
 
     /// Asks the workflow, with an argument; `.await` asks.
+    #[doc = example!(r#"let price: u64 = handle.query_with("price", "tea").await?;"#)]
     pub fn query_with<T: DeserializeOwned>(&self, name: &str, argument: impl Serialize) -> Query<T> {
         self.ask(name, codec::encode_one(&argument))
     }
 
     /// Requests that the workflow stops, in its own way.
+    #[doc = example!("handle.cancel().await?;")]
     pub async fn cancel(&self) -> Result<(), ClientError> {
         let request = RequestCancelWorkflowExecutionRequest {
             namespace: self.client.namespace().to_owned(),
@@ -128,6 +147,7 @@ impl<Out, E> Handle<Out, E> {
     }
 
     /// Ends the workflow at once, without asking it.
+    #[doc = example!(r#"handle.terminate("started by mistake").await?;"#)]
     pub async fn terminate(&self, reason: &str) -> Result<(), ClientError> {
         let request = TerminateWorkflowExecutionRequest {
             namespace: self.client.namespace().to_owned(),
@@ -141,6 +161,7 @@ impl<Out, E> Handle<Out, E> {
     }
 
     /// What the server knows about the run.
+    #[doc = example!("let pending = handle.describe().await?.pending_activities;")]
     pub async fn describe(&self) -> Result<Description, ClientError> {
         let request = DescribeWorkflowExecutionRequest {
             namespace: self.client.namespace().to_owned(),
@@ -151,6 +172,7 @@ impl<Out, E> Handle<Out, E> {
     }
 
     /// The whole history of the run.
+    #[doc = example!("Replayer::new().workflow(order).check(&handle.history().await?)?;")]
     pub async fn history(&self) -> Result<History, ClientError> {
         let mut events = Vec::new();
         let mut next_page_token = Vec::new();
@@ -221,6 +243,13 @@ impl<Out, E> Handle<Out, E> {
 
 impl<Out: DeserializeOwned, E: AppError> Handle<Out, E> {
     /// Waits until the workflow closes, through all the runs in which it continues.
+    #[doc = example!(
+        "match handle.result().await {",
+        r#"    Ok(paid) => println!("{paid} cents"),"#,
+        r#"    Err(ResultError::Cancelled) => println!("cancelled"),"#,
+        "    Err(error) => return Err(error.into()),",
+        "}"
+    )]
     pub async fn result(&self) -> Result<Out, ResultError<E>> {
         let mut run_id = self.run_id.clone();
         loop {
@@ -283,6 +312,7 @@ pub struct Signal {
 
 impl Signal {
     /// A key of the caller's own: signals with the same key arrive once in a run.
+    #[doc = example!(r#"handle.send("paid").dedupe("payment-31").await?;"#)]
     pub fn dedupe(mut self, key: impl Into<String>) -> Self {
         if let Ok(request) = &mut self.request {
             request.request_id = key.into();
@@ -291,7 +321,9 @@ impl Signal {
     }
 
     async fn run(self) -> Result<(), ClientError> {
-        rpc!(self.client.pool, Plan::quick(), signal_workflow_execution, self.request?)?;
+        let mut request = self.request?;
+        self.client.pool.interceptors.request(Request::Signal(&mut request));
+        rpc!(self.client.pool, Plan::quick(), signal_workflow_execution, request)?;
         Ok(())
     }
 }
@@ -316,10 +348,17 @@ pub struct Query<T> {
 impl<T: DeserializeOwned> Query<T> {
     async fn run(self) -> Result<T, ClientError> {
         let plan = Plan::slow(QUERY_ATTEMPT, QUERY_TOTAL);
-        let response = match rpc!(self.client.pool, plan, query_workflow, self.request?) {
+        let mut request = self.request?;
+        self.client.pool.interceptors.request(Request::Query(&mut request));
+        let response = match rpc!(self.client.pool, plan, query_workflow, request) {
             Ok(response) => response,
-            Err(ClientError::Refused(status)) if detail::<QueryFailedFailure>(&status).is_some() => {
-                return Err(ClientError::QueryFailed(status.message().to_owned()));
+            Err(ClientError::Refused(status))
+                if let Some(mut failed) = detail::<QueryFailedFailure>(&status) =>
+            {
+                self.client.pool.codecs.decode(&mut failed)?;
+                let why =
+                    failed.failure.map_or_else(|| status.message().to_owned(), |failure| failure.message);
+                return Err(ClientError::QueryFailed(why));
             }
             Err(error) => return Err(error),
         };

@@ -24,12 +24,20 @@ impl List {
     }
 
     /// How many rows are asked for at once.
+    #[doc = example!(r#"let all = client.list("").page_rows(1_000).collect().await?;"#)]
     pub fn page_rows(mut self, rows: u16) -> Self {
         self.page_rows = rows.max(1).into();
         self
     }
 
     /// The rows, as they come.
+    #[doc = example!(
+        "use futures_util::TryStreamExt;",
+        r#"let mut rows = std::pin::pin!(client.list("").stream());"#,
+        "while let Some(row) = rows.try_next().await? {",
+        r#"    println!("{}", row.id);"#,
+        "}"
+    )]
     pub fn stream(self) -> impl Stream<Item = Result<Execution, ClientError>> + Send {
         stream::try_unfold(Pages::new(self), |mut pages| async move {
             Ok(pages.next().await?.map(|row| (row, pages)))
@@ -37,6 +45,7 @@ impl List {
     }
 
     /// All rows.
+    #[doc = example!(r#"let orders = client.list("WorkflowType = 'order'").collect().await?;"#)]
     pub async fn collect(self) -> Result<Vec<Execution>, ClientError> {
         let mut pages = Pages::new(self);
         let mut rows = Vec::new();

@@ -8,19 +8,24 @@
 
 use std::error::Error as _;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use everlog_proto::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use everlog_proto::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
+use prost::Name;
 use tokio::time::Instant;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::{Ascii, MetadataKey, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 use super::connect::Addresses;
+use crate::codec::Codecs;
 use crate::error::ClientError;
+use crate::interceptor::Interceptors;
 use crate::retry::Backoff;
 use crate::{SDK_NAME, SDK_VERSION};
 
@@ -35,7 +40,11 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Where there is another node to ask, an attempt gets only so long.
 const ATTEMPT_WITH_OTHERS: Duration = Duration::from_secs(4);
 
-pub(crate) type Stub = WorkflowServiceClient<InterceptedService<Channel, Headers>>;
+/// A client of the whole API.
+pub type Service = WorkflowServiceClient<InterceptedService<Channel, Headers>>;
+
+/// A client of the API for operators.
+pub type OperatorService = OperatorServiceClient<InterceptedService<Channel, Headers>>;
 
 /// Calls a method of the service: `rpc!(pool, plan, method, request)`.
 macro_rules! rpc {
@@ -52,11 +61,27 @@ pub(crate) struct Pool {
     pub(crate) namespace: String,
     pub(crate) identity: String,
     pub(crate) deadline: Duration,
+    pub(crate) codecs: Codecs,
+    pub(crate) interceptors: Interceptors,
+}
+
+/// What is known before there is a connection.
+pub(crate) struct Settings {
+    pub(crate) addresses: Addresses,
+    pub(crate) namespace: String,
+    pub(crate) identity: String,
+    pub(crate) deadline: Duration,
+    pub(crate) codecs: Codecs,
+    pub(crate) interceptors: Interceptors,
+    /// More headers for every call.
+    pub(crate) headers: Vec<(String, String)>,
+    pub(crate) tls: Tls,
 }
 
 struct Node {
     address: String,
-    stub: Stub,
+    stub: Service,
+    operator: OperatorService,
 }
 
 /// How long a call may take.
@@ -96,15 +121,12 @@ impl Route {
 }
 
 impl Pool {
-    pub(crate) fn new(
-        addresses: Addresses,
-        namespace: String,
-        identity: String,
-        deadline: Duration,
-    ) -> Result<Self, ClientError> {
-        let headers = Headers::new(&namespace)?;
+    pub(crate) fn new(settings: Settings) -> Result<Self, ClientError> {
+        let Settings { addresses, namespace, identity, deadline, codecs, interceptors, headers, tls } =
+            settings;
+        let headers = Headers::new(&namespace, &headers)?;
         let nodes: Result<Vec<_>, _> =
-            addresses.into_iter().map(|address| Node::new(address, headers.clone())).collect();
+            addresses.into_iter().map(|address| Node::new(address, headers.clone(), &tls)).collect();
         let nodes = nodes?;
         if nodes.is_empty() {
             return Err(ClientError::Address {
@@ -112,26 +134,45 @@ impl Pool {
                 reason: "no address was given".into(),
             });
         }
-        Ok(Self { nodes, preferred: AtomicUsize::new(0), namespace, identity, deadline })
+        Ok(Self {
+            nodes,
+            preferred: AtomicUsize::new(0),
+            namespace,
+            identity,
+            deadline,
+            codecs,
+            interceptors,
+        })
+    }
+
+    /// The stub of the node that is asked first.
+    pub(crate) fn preferred_stub(&self) -> Service {
+        self.nodes[self.preferred.load(Ordering::Relaxed) % self.nodes.len()].stub.clone()
     }
 
     /// The stub of the node that a route is at.
-    pub(crate) fn stub(&self, route: &Route) -> Stub {
+    pub(crate) fn stub(&self, route: &Route) -> Service {
         self.nodes[route.at.load(Ordering::Relaxed) % self.nodes.len()].stub.clone()
+    }
+
+    pub(crate) fn preferred_operator(&self) -> OperatorService {
+        self.nodes[self.preferred.load(Ordering::Relaxed) % self.nodes.len()].operator.clone()
     }
 
     /// Calls until there is an answer that would be the same the next time.
     pub(crate) async fn call<Req, Res, Send, Sent>(
         &self,
         plan: Plan,
-        message: Req,
+        mut message: Req,
         send: Send,
     ) -> Result<Res, ClientError>
     where
-        Req: Clone,
-        Send: Fn(Stub, Request<Req>) -> Sent,
+        Req: prost::Message + Name + Default + Clone,
+        Res: prost::Message + Name + Default,
+        Send: Fn(Service, Request<Req>) -> Sent,
         Sent: Future<Output = Result<Response<Res>, Status>>,
     {
+        self.codecs.encode(&mut message)?;
         let started = Instant::now();
         let total = plan.total.unwrap_or(self.deadline);
         let mut backoff = Backoff::new(FIRST_WAIT, WAIT_MAX);
@@ -146,10 +187,18 @@ impl Pool {
             let stub = self.nodes[preferred % self.nodes.len()].stub.clone();
             let mut request = Request::new(message.clone());
             request.set_timeout(attempt);
+            let sent = Instant::now();
             let status = match tokio::time::timeout(attempt, send(stub, request)).await {
-                Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(status)) => status,
-                Err(_) => Status::unavailable(format!("no answer within {attempt:?}")),
+                Ok(Ok(response)) => {
+                    let mut answer = response.into_inner();
+                    self.codecs.decode(&mut answer)?;
+                    return Ok(answer);
+                }
+                Ok(Err(status)) if status.code() != Code::DeadlineExceeded || sent.elapsed() < attempt => {
+                    status
+                }
+                // The server has the same deadline, and either side may notice first.
+                Ok(Err(_)) | Err(_) => Status::unavailable(format!("no answer within {attempt:?}")),
             };
             let verdict = Verdict::of(&status);
             if verdict == Verdict::Final {
@@ -223,7 +272,7 @@ pub(crate) fn explain(status: &Status) -> String {
 }
 
 impl Node {
-    fn new(address: String, headers: Headers) -> Result<Self, ClientError> {
+    fn new(address: String, headers: Headers, tls: &Tls) -> Result<Self, ClientError> {
         let bad = |reason: String| ClientError::Address { address: address.clone(), reason };
         let url = if address.contains("://") { address.clone() } else { format!("http://{address}") };
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| bad(error.to_string()))?;
@@ -235,37 +284,76 @@ impl Node {
             .keep_alive_while_idle(true)
             .user_agent(format!("{SDK_NAME}/{SDK_VERSION}"))
             .map_err(|error| bad(error.to_string()))?;
-        let endpoint = if url.starts_with("https://") { secure(endpoint, bad)? } else { endpoint };
-        let stub = WorkflowServiceClient::with_interceptor(endpoint.connect_lazy(), headers)
+        let endpoint = if url.starts_with("https://") { secure(endpoint, tls, bad)? } else { endpoint };
+        let channel = endpoint.connect_lazy();
+        let operator = OperatorServiceClient::with_interceptor(channel.clone(), headers.clone());
+        let stub = WorkflowServiceClient::with_interceptor(channel, headers)
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(Self { address, stub })
+        Ok(Self { address, stub, operator })
     }
 }
 
+/// How the two sides of a connection know each other.
+#[derive(Clone, Default)]
+#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "nothing sets them"))]
+pub(crate) struct Tls {
+    /// The authority that the servers' certificates come from, if it is not one that the system knows.
+    pub(crate) authority: Option<String>,
+    /// The client's own certificate, and its key.
+    pub(crate) identity: Option<(String, String)>,
+    /// The name in the servers' certificates, if it is not the one in the address.
+    pub(crate) domain: Option<String>,
+}
+
 #[cfg(feature = "tls")]
-fn secure(endpoint: Endpoint, bad: impl Fn(String) -> ClientError) -> Result<Endpoint, ClientError> {
-    let tls = tonic::transport::ClientTlsConfig::new().with_native_roots();
-    endpoint.tls_config(tls).map_err(|error| bad(error.to_string()))
+fn secure(
+    endpoint: Endpoint,
+    tls: &Tls,
+    bad: impl Fn(String) -> ClientError,
+) -> Result<Endpoint, ClientError> {
+    use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+
+    let mut config = match &tls.authority {
+        Some(authority) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authority)),
+        None => ClientTlsConfig::new().with_native_roots(),
+    };
+    if let Some((certificate, key)) = &tls.identity {
+        config = config.identity(Identity::from_pem(certificate, key));
+    }
+    if let Some(domain) = &tls.domain {
+        config = config.domain_name(domain);
+    }
+    endpoint.tls_config(config).map_err(|error| bad(error.to_string()))
 }
 
 #[cfg(not(feature = "tls"))]
-fn secure(_: Endpoint, bad: impl Fn(String) -> ClientError) -> Result<Endpoint, ClientError> {
+fn secure(_: Endpoint, _: &Tls, bad: impl Fn(String) -> ClientError) -> Result<Endpoint, ClientError> {
     Err(bad("https needs the feature `tls` of everlog-client".into()))
 }
 
 /// The headers of every call.
 #[derive(Debug, Clone)]
-pub(crate) struct Headers {
+pub struct Headers {
     namespace: MetadataValue<Ascii>,
+    more: Arc<[(MetadataKey<Ascii>, MetadataValue<Ascii>)]>,
 }
 
 impl Headers {
-    fn new(namespace: &str) -> Result<Self, ClientError> {
-        let parsed = namespace.parse().map_err(|_| ClientError::Address {
-            address: namespace.to_owned(),
-            reason: "not a namespace".into(),
-        });
-        Ok(Self { namespace: parsed? })
+    fn new(namespace: &str, more: &[(String, String)]) -> Result<Self, ClientError> {
+        let bad =
+            |what: &str, reason: &str| ClientError::Address { address: what.into(), reason: reason.into() };
+        let more: Result<_, ClientError> = more
+            .iter()
+            .map(|(name, value)| {
+                let key = name.parse().map_err(|_| bad(name, "not the name of a header"))?;
+                let mut value: MetadataValue<Ascii> =
+                    value.parse().map_err(|_| bad(name, "the header's value is not ASCII"))?;
+                value.set_sensitive(true);
+                Ok((key, value))
+            })
+            .collect();
+        let namespace = namespace.parse().map_err(|_| bad(namespace, "not a namespace"))?;
+        Ok(Self { namespace, more: more? })
     }
 }
 
@@ -275,6 +363,9 @@ impl Interceptor for Headers {
         metadata.insert("client-name", MetadataValue::from_static(SDK_NAME));
         metadata.insert("client-version", MetadataValue::from_static(SDK_VERSION));
         metadata.insert("temporal-namespace", self.namespace.clone());
+        for (key, value) in self.more.iter() {
+            metadata.insert(key.clone(), value.clone());
+        }
         Ok(request)
     }
 }
@@ -299,8 +390,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_cluster_that_is_not_there_is_reported_with_its_addresses() {
-        let addresses = Addresses::from("127.0.0.1:1,127.0.0.1:2");
-        let pool = Pool::new(addresses, "default".into(), "me".into(), Duration::from_millis(300)).unwrap();
+        let pool = Pool::new(Settings {
+            addresses: Addresses::from("127.0.0.1:1,127.0.0.1:2"),
+            namespace: "default".into(),
+            identity: "me".into(),
+            deadline: Duration::from_millis(300),
+            codecs: Codecs::default(),
+            interceptors: Interceptors::default(),
+            headers: Vec::new(),
+            tls: Tls::default(),
+        });
+        let pool = pool.unwrap();
         let request = everlog_proto::api::workflowservice::v1::GetSystemInfoRequest {};
         let started = Instant::now();
         let error = rpc!(pool, Plan::quick(), get_system_info, request).unwrap_err().to_string();

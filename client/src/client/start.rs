@@ -6,9 +6,13 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::time::Duration;
 
-use everlog_proto::api::common::v1::{Memo, Payload, Payloads, SearchAttributes, WorkflowType};
+use everlog_proto::api::common::v1::callback;
+use everlog_proto::api::common::v1::{
+    Callback, Header, Memo, Payload, Payloads, SearchAttributes, WorkflowType,
+};
 use everlog_proto::api::enums::v1::{WorkflowIdConflictPolicy, WorkflowIdReusePolicy};
 use everlog_proto::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
+use everlog_proto::api::nexus::v1::StartOperationRequest;
 use everlog_proto::api::sdk::v1::UserMetadata;
 use everlog_proto::api::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest, StartWorkflowExecutionRequest,
@@ -18,13 +22,18 @@ use serde::Serialize;
 use tonic::{Code, Status};
 
 use super::pool::{Plan, rpc};
-use super::{Client, Handle};
+use super::{Client, Handle, Update};
 use crate::codec::{self, CodecError};
 use crate::error::ClientError;
+use crate::interceptor::Request;
+use crate::priority::{set_fairness, set_priority};
 use crate::replay::command::to_queue;
 use crate::retry::Retry;
 use crate::time::to_wire;
 use crate::workflow::INBOX_SIGNAL;
+
+/// By this header the cluster knows a result that comes before the answer to the start.
+const OPERATION_TOKEN: &str = "nexus-operation-token";
 
 /// Whether a workflow id may be used again after its last run has closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -36,6 +45,16 @@ pub enum ReusePolicy {
     AllowAfterFailure,
     /// Never.
     Reject,
+}
+
+impl ReusePolicy {
+    pub(crate) fn to_wire(self) -> WorkflowIdReusePolicy {
+        match self {
+            ReusePolicy::Allow => WorkflowIdReusePolicy::AllowDuplicate,
+            ReusePolicy::AllowAfterFailure => WorkflowIdReusePolicy::AllowDuplicateFailedOnly,
+            ReusePolicy::Reject => WorkflowIdReusePolicy::RejectDuplicate,
+        }
+    }
 }
 
 /// A workflow that is being started; `.await` starts it. The request id is made here, so that a start
@@ -65,51 +84,57 @@ impl<Out, E> Start<Out, E> {
     }
 
     /// The workflow id, by which it is found again; random if none is given.
+    #[doc = example!(r#"client.start(order, 500).id("order-7").await?;"#)]
     pub fn id(self, id: impl Into<String>) -> Self {
         self.with(|request| request.workflow_id = id.into())
     }
 
     /// The task queue; the client's if none is given.
+    #[doc = example!(r#"client.start(order, 500).queue("orders").await?;"#)]
     pub fn queue(self, queue: impl Into<String>) -> Self {
         self.with(|request| request.task_queue = Some(to_queue(queue.into())))
     }
 
     /// The request id, for callers that have one of their own to repeat a start after a crash.
+    #[doc = example!(r#"client.start(order, 500).request_id("click-31").id("order-7").await?;"#)]
     pub fn request_id(self, id: impl Into<String>) -> Self {
         self.with(|request| request.request_id = id.into())
     }
 
     /// How long the workflow may take, over all its runs.
+    #[doc = example!("client.start(order, 500).execution_timeout(60 * MINUTE).await?;")]
     pub fn execution_timeout(self, timeout: Duration) -> Self {
         self.with(|request| request.workflow_execution_timeout = Some(to_wire(timeout)))
     }
 
     /// How long one run may take.
+    #[doc = example!("client.start(order, 500).run_timeout(10 * MINUTE).await?;")]
     pub fn run_timeout(self, timeout: Duration) -> Self {
         self.with(|request| request.workflow_run_timeout = Some(to_wire(timeout)))
     }
 
     /// How long a worker may take for one workflow task.
+    #[doc = example!("client.start(order, 500).task_timeout(MINUTE).await?;")]
     pub fn task_timeout(self, timeout: Duration) -> Self {
         self.with(|request| request.workflow_task_timeout = Some(to_wire(timeout)))
     }
 
     /// When the whole workflow is repeated after it failed.
+    #[doc = example!("client.start(order, 500).retry(Retry::new().max(3)).await?;")]
     pub fn retry(self, retry: Retry) -> Self {
         self.with(|request| request.retry_policy = Some(retry.to_wire()))
     }
 
     /// What happens if a run with this id has closed.
+    #[doc = example!(
+        r#"client.start(order, 500).reuse(ReusePolicy::AllowAfterFailure).id("order-7").await?;"#
+    )]
     pub fn reuse(self, policy: ReusePolicy) -> Self {
-        let policy = match policy {
-            ReusePolicy::Allow => WorkflowIdReusePolicy::AllowDuplicate,
-            ReusePolicy::AllowAfterFailure => WorkflowIdReusePolicy::AllowDuplicateFailedOnly,
-            ReusePolicy::Reject => WorkflowIdReusePolicy::RejectDuplicate,
-        };
-        self.with(|request| request.workflow_id_reuse_policy = policy as i32)
+        self.with(|request| request.workflow_id_reuse_policy = policy.to_wire() as i32)
     }
 
     /// If a workflow with this id is running, takes that one instead of failing.
+    #[doc = example!(r#"client.start(order, 500).id("order-7").or_attach().await?;"#)]
     pub fn or_attach(self) -> Self {
         self.with(|request| {
             request.workflow_id_conflict_policy = WorkflowIdConflictPolicy::UseExisting as i32
@@ -117,28 +142,52 @@ impl<Out, E> Start<Out, E> {
     }
 
     /// If a workflow with this id is running, terminates it first.
+    #[doc = example!(r#"client.start(order, 500).id("order-7").or_replace().await?;"#)]
     pub fn or_replace(self) -> Self {
         self.with(|request| {
             request.workflow_id_conflict_policy = WorkflowIdConflictPolicy::TerminateExisting as i32;
         })
     }
 
+    /// Repeats the workflow at these times, such as `"0 9 * * MON-FRI"` or `"@hourly"`, in UTC unless it begins with
+    /// `CRON_TZ=Europe/Berlin `. A run that takes longer leaves out the times that pass meanwhile.
+    #[doc = example!(r#"client.start(order, 500).cron("@hourly").await?;"#)]
+    pub fn cron(self, times: impl Into<String>) -> Self {
+        self.with(|request| request.cron_schedule = times.into())
+    }
+
+    /// How soon its tasks, and those of its activities, are handed out: 1 before 2. The server's default is 3.
+    #[doc = example!("client.start(order, 500).priority(1).await?;")]
+    pub fn priority(self, priority: u32) -> Self {
+        self.with(|request| set_priority(&mut request.priority, priority))
+    }
+
+    /// Shares workers fairly with the tasks of other keys, such as of other customers: one of twice the weight gets
+    /// twice as many.
+    #[doc = example!(r#"client.start(order, 500).fairness("tenant-3", 2.0).await?;"#)]
+    pub fn fairness(self, key: impl Into<String>, weight: f32) -> Self {
+        self.with(|request| set_fairness(&mut request.priority, key.into(), weight))
+    }
+
     /// Waits before the first workflow task.
+    #[doc = example!("client.start(order, 500).delay(5 * MINUTE).await?;")]
     pub fn delay(self, delay: Duration) -> Self {
         self.with(|request| request.workflow_start_delay = Some(to_wire(delay)))
     }
 
     /// A note that lists show.
+    #[doc = example!(r#"client.start(order, 500).memo("note", "a gift").await?;"#)]
     pub fn memo(self, key: &str, value: impl Serialize) -> Self {
-        self.with_payload(&value, |request, payload| {
+        self.with_payload(codec::encode(&value), |request, payload| {
             let memo = request.memo.get_or_insert_with(Memo::default);
             memo.fields.insert(key.to_owned(), payload);
         })
     }
 
     /// A search attribute, by which workflows are listed.
+    #[doc = example!(r#"client.start(order, 500).search_attribute("Region", "eu").await?;"#)]
     pub fn search_attribute(self, name: &str, value: impl Serialize) -> Self {
-        self.with_payload(&value, |request, payload| {
+        self.with_payload(codec::encode_attribute(&value), |request, payload| {
             let attributes = request
                 .search_attributes
                 .get_or_insert_with(|| SearchAttributes { indexed_fields: HashMap::new() });
@@ -146,26 +195,65 @@ impl<Out, E> Start<Out, E> {
         })
     }
 
+    /// A header field, such as the context of a trace. It goes along to all activities, children and next runs of the
+    /// workflow, which read it with [`Cx::header`](crate::Cx::header) and [`Acx::header`](crate::Acx::header).
+    #[doc = example!(r#"client.start(order, 500).header("tenant", "acme").await?;"#)]
+    pub fn header(self, name: impl Into<String>, value: impl Serialize) -> Self {
+        self.with_payload(codec::encode(&value), |request, payload| {
+            request.header.get_or_insert_with(Header::default).fields.insert(name.into(), payload);
+        })
+    }
+
     /// One line about this workflow for the web interface.
+    #[doc = example!(r#"client.start(order, 500).summary("Tea for Ada").await?;"#)]
     pub fn summary(self, text: &str) -> Self {
-        self.with_payload(text, |request, payload| {
+        self.with_payload(codec::encode(text), |request, payload| {
             request.user_metadata = Some(UserMetadata { summary: Some(payload), details: None });
         })
     }
 
     /// Sends a message with the start, in one step: if the workflow runs already, it only gets the message.
+    #[doc = example!(r#"client.start(order, 500).signal_with("hurry").id("order-7").await?;"#)]
     pub fn signal_with(self, message: impl Serialize) -> Self {
         self.signal_with_named(INBOX_SIGNAL, message)
     }
 
     /// Sends a named signal with the start, in one step: if the workflow runs already, it only gets the
     /// signal.
+    #[doc = example!(r#"client.start(order, 500).signal_with_named("discount", 10).id("order-7").await?;"#)]
     pub fn signal_with_named(mut self, name: &str, message: impl Serialize) -> Self {
         match codec::encode_one(&message) {
             Ok(input) => self.signal = Some((name.to_owned(), input)),
             Err(error) => self.request = Err(error),
         }
         self
+    }
+
+    /// Sends an update with the start, in one step, and waits for its answer: if the workflow runs already, it only
+    /// gets the update.
+    #[doc = example!(
+        r#"let start = client.start(order, 0).id("order-7").or_attach();"#,
+        r#"let total: u64 = start.update_with("add", 250).await?;"#
+    )]
+    pub fn update_with<T>(self, name: &str, message: impl Serialize) -> Update<T> {
+        let start = self.with(|request| {
+            if request.workflow_id_conflict_policy == WorkflowIdConflictPolicy::Unspecified as i32 {
+                request.workflow_id_conflict_policy = WorkflowIdConflictPolicy::UseExisting as i32;
+            }
+        });
+        Update::with_start(&start.client, start.request, name, codec::encode_one(&message))
+    }
+
+    /// The workflow carries out a Nexus operation, whose caller hears of its end.
+    pub(crate) fn answering(self, operation: StartOperationRequest, token: String) -> Self {
+        self.with(|request| {
+            let mut header = operation.callback_header;
+            header.insert(OPERATION_TOKEN.to_owned(), token);
+            let nexus = callback::Nexus { url: operation.callback, header };
+            let variant = Some(callback::Variant::Nexus(nexus));
+            request.completion_callbacks = vec![Callback { variant, ..Default::default() }];
+            request.request_id = operation.request_id;
+        })
     }
 
     fn with(mut self, change: impl FnOnce(&mut StartWorkflowExecutionRequest)) -> Self {
@@ -175,12 +263,12 @@ impl<Out, E> Start<Out, E> {
         self
     }
 
-    fn with_payload<T: Serialize + ?Sized>(
+    fn with_payload(
         mut self,
-        value: &T,
+        value: Result<Payload, CodecError>,
         change: impl FnOnce(&mut StartWorkflowExecutionRequest, Payload),
     ) -> Self {
-        match codec::encode(value) {
+        match value {
             Ok(payload) => self.with(|request| change(request, payload)),
             Err(error) => {
                 self.request = Err(error);
@@ -190,7 +278,8 @@ impl<Out, E> Start<Out, E> {
     }
 
     async fn run(self) -> Result<Handle<Out, E>, ClientError> {
-        let request = self.request?;
+        let mut request = self.request?;
+        self.client.pool.interceptors.request(Request::Start(&mut request));
         let (pool, id) = (&self.client.pool, request.workflow_id.clone());
         let run_id = match self.signal {
             None => {
@@ -242,13 +331,16 @@ fn with_signal(
         memo: start.memo,
         search_attributes: start.search_attributes,
         workflow_start_delay: start.workflow_start_delay,
+        cron_schedule: start.cron_schedule,
+        header: start.header,
+        priority: start.priority,
         user_metadata: start.user_metadata,
         ..Default::default()
     }
 }
 
 /// Names the run that is in the way of a start.
-fn name_conflict(error: ClientError, id: String) -> ClientError {
+pub(super) fn name_conflict(error: ClientError, id: String) -> ClientError {
     match error {
         ClientError::Refused(status) if status.code() == Code::AlreadyExists => {
             let run_id =

@@ -3,7 +3,9 @@
 use std::fmt;
 
 use everlog_proto::api::common::v1::Payload;
+use serde::{Deserialize, Serialize};
 
+use super::call::failed_call;
 use super::{RemoteError, is_cancelled, short_type_name};
 
 /// An error that a workflow or an activity may return, and that survives the journey over the wire.
@@ -11,6 +13,16 @@ use super::{RemoteError, is_cancelled, short_type_name};
 /// Derive it beside `Serialize`, `Deserialize` and `std::error::Error`; then the caller gets the very
 /// value back in [`CallError::App`](super::CallError::App). `#[retryable(false)]` on the type or on a
 /// variant says that another attempt is pointless.
+#[doc = example!(
+    "#[derive(Debug, thiserror::Error, AppError, Serialize, Deserialize)]",
+    "enum PayError {",
+    r#"    #[error("the bank is closed")]"#,
+    "    Closed,",
+    r#"    #[error("the card is declined")]"#,
+    "    #[retryable(false)]",
+    "    Declined,",
+    "}"
+)]
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the error of a workflow or an activity",
     note = "add `#[derive(AppError, Serialize, Deserialize)]` to it, or return `everlog_client::Result<T>`"
@@ -24,6 +36,10 @@ pub trait AppError: fmt::Debug + fmt::Display + Sized + 'static {
     }
     /// Whether this is a cancellation that is being passed on.
     fn is_cancelled(&self) -> bool;
+    /// The failure that led to this one.
+    fn caused_by(&self) -> Option<RemoteError> {
+        None
+    }
     /// The value itself, for the other side to restore.
     fn details(&self) -> Option<Payload>;
     /// The value that the other side sent, if it is of this type.
@@ -31,13 +47,16 @@ pub trait AppError: fmt::Debug + fmt::Display + Sized + 'static {
 }
 
 /// Any error, with what the wire needs to know about it. `?` makes one from whatever implements
-/// [`std::error::Error`].
-#[derive(Clone)]
+/// [`std::error::Error`], and from `anyhow::Error`. The error of a call keeps its kind, its cause and whether it
+/// may be tried again; an error whose source is that of a call has it as its cause.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
     kind: String,
     message: String,
     retryable: bool,
     cancelled: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cause: Option<Box<RemoteError>>,
 }
 
 /// The result of a workflow or an activity that has no error type of its own.
@@ -45,29 +64,32 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
     /// An error that another attempt may get over.
+    #[doc = example!(r#"return Err(Error::new("the bank does not answer"));"#)]
     pub fn new(message: impl Into<String>) -> Self {
-        Self { kind: "Error".into(), message: message.into(), retryable: true, cancelled: false }
+        Self { kind: "Error".into(), message: message.into(), retryable: true, cancelled: false, cause: None }
     }
 
     /// An error that no further attempt can get over.
+    #[doc = example!(r#"return Err(Error::permanent("there is no such account"));"#)]
     pub fn permanent(message: impl Into<String>) -> Self {
         Self { retryable: false, ..Self::new(message) }
     }
 
     /// Sets the failure type that retry policies and other languages can match.
+    #[doc = example!(r#"return Err(Error::permanent("the card is declined").with_kind("Declined"));"#)]
     pub fn with_kind(self, kind: impl Into<String>) -> Self {
         Self { kind: kind.into(), ..self }
     }
 }
 
-impl<E: std::error::Error + 'static> From<E> for Error {
+impl<E: Into<anyhow::Error> + 'static> From<E> for Error {
     fn from(error: E) -> Self {
-        Self {
-            kind: short_type_name::<E>().into(),
-            message: chain(&error),
-            retryable: true,
-            cancelled: is_cancelled(&error),
-        }
+        let error: anyhow::Error = error.into();
+        let (kind, retryable, cause) = match failed_call(&*error) {
+            Some(call) => (call.kind, call.retryable, call.cause),
+            None => (short_type_name::<E>().into(), true, error.chain().find_map(failed_call).map(Box::new)),
+        };
+        Self { kind, message: chain(&*error), retryable, cancelled: is_cancelled(&*error), cause }
     }
 }
 
@@ -110,6 +132,10 @@ impl AppError for Error {
         self.cancelled
     }
 
+    fn caused_by(&self) -> Option<RemoteError> {
+        self.cause.as_deref().cloned()
+    }
+
     fn details(&self) -> Option<Payload> {
         None
     }
@@ -120,6 +146,7 @@ impl AppError for Error {
             message: remote.message.clone(),
             retryable: remote.retryable,
             cancelled: false,
+            cause: remote.cause.clone(),
         })
     }
 }
@@ -164,6 +191,22 @@ mod tests {
         assert!(is_cancelled(&Wrapped::Through(CallError::Cancelled)));
         assert!(!is_cancelled(&Wrapped::Declined));
         assert!(Error::from(CallError::<Error>::Cancelled).is_cancelled());
+    }
+
+    #[derive(Debug, thiserror::Error, crate::AppError, Serialize, Deserialize)]
+    #[error("sold out")]
+    #[retryable(false)]
+    struct SoldOut;
+
+    #[test]
+    fn a_typed_error_keeps_its_name_and_is_a_cause_on_the_wire() {
+        let direct = Error::from(CallError::App(SoldOut));
+        assert_eq!((direct.kind().as_str(), direct.retryable()), ("SoldOut", false));
+        let wrapped = Error::from(anyhow::Error::from(CallError::App(SoldOut)).context("no trip"));
+        let sent = crate::failure::of_error(&wrapped);
+        let received = Error::from(crate::failure::to_call_error::<Error>(Some(&sent)));
+        assert_eq!(received.to_string(), "no trip: sold out");
+        assert_eq!(received.caused_by().unwrap().to_string(), "SoldOut: sold out");
     }
 
     #[test]

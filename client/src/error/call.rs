@@ -1,5 +1,6 @@
 //! The outcome of a call from a workflow, when it is not the value.
 
+use std::cell::Cell;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::{AppError, Cancelled};
 
 /// Why a call from a workflow did not return a value.
+#[doc = example!(
+    "let paid = match cx.call(charge, 500).await {",
+    r#"    Err(CallError::App(error)) if error.kind() == "Declined" => 0,"#,
+    "    other => other?,",
+    "};"
+)]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum CallError<E> {
     /// The activity returned this error, and no attempt is left.
@@ -49,6 +56,9 @@ pub struct RemoteError {
 
 impl<E> CallError<E> {
     /// Whether this is a cancellation.
+    #[doc = example!(
+        "let was_stopped = cx.call(charge, 500).await.is_err_and(|error| error.is_cancelled());"
+    )]
     pub fn is_cancelled(&self) -> bool {
         matches!(self, CallError::Cancelled)
     }
@@ -73,8 +83,25 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
     }
 }
 
-impl<E: fmt::Debug + fmt::Display> std::error::Error for CallError<E> {
+thread_local! {
+    /// Set while [`failed_call`] asks, and then its answer. A `dyn Error` cannot be downcast to a `CallError` of any
+    /// `E`, and `Error::provide`, which is made for this, is not stable.
+    static REQUEST: Cell<Option<Option<RemoteError>>> = const { Cell::new(None) };
+}
+
+/// The failure of a call, if the error is a [`CallError`] or is transparent about one.
+pub(super) fn failed_call(error: &(dyn std::error::Error + 'static)) -> Option<RemoteError> {
+    REQUEST.set(Some(None));
+    let _ = error.source();
+    REQUEST.take().flatten()
+}
+
+impl<E: AppError> std::error::Error for CallError<E> {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        if REQUEST.take().is_some() {
+            let (kind, message, cause) = (self.kind(), self.to_string(), self.caused_by().map(Box::new));
+            REQUEST.set(Some(Some(RemoteError { kind, message, retryable: self.retryable(), cause })));
+        }
         match self {
             CallError::Cancelled => Some(&Cancelled),
             CallError::Other(error) | CallError::Timeout(_, Some(error)) => Some(error),
@@ -104,6 +131,15 @@ impl<E: AppError> AppError for CallError<E> {
 
     fn is_cancelled(&self) -> bool {
         matches!(self, CallError::Cancelled)
+    }
+
+    fn caused_by(&self) -> Option<RemoteError> {
+        match self {
+            CallError::App(error) => error.caused_by(),
+            CallError::Timeout(_, last) => last.clone(),
+            CallError::Other(error) => error.cause.as_deref().cloned(),
+            CallError::Cancelled | CallError::Panicked(_) => None,
+        }
     }
 
     fn details(&self) -> Option<everlog_proto::api::common::v1::Payload> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::RemoteError;
+use super::{Error, RemoteError};
 use crate::codec::CodecError;
 
 /// A call to the server did not succeed.
@@ -56,6 +56,9 @@ impl ClientError {
     }
 
     /// The gRPC code of the server's refusal, if there was one.
+    #[doc = example!(
+        "let is_gone = handle.cancel().await.is_err_and(|error| error.code() == Some(tonic::Code::NotFound));"
+    )]
     pub fn code(&self) -> Option<tonic::Code> {
         match self {
             ClientError::AlreadyStarted { .. } => Some(tonic::Code::AlreadyExists),
@@ -96,6 +99,17 @@ pub enum ResultError<E> {
     #[error("the workflow timed out")]
     TimedOut,
     /// The result could not be had.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+/// An update has no value.
+#[derive(Debug, thiserror::Error)]
+pub enum UpdateError {
+    /// The workflow refused it, or answered with this error.
+    #[error("{0}")]
+    Failed(Error),
+    /// The answer could not be had.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -1,14 +1,24 @@
 //! Comparing what the code asks for with what it asked for the first time.
 
+use std::collections::{BTreeMap, HashMap};
+
+use everlog_proto::api::common::v1::{Payload, WorkflowExecution};
 use everlog_proto::api::enums::v1::EventType;
 use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_proto::api::history::v1::history_event::Attributes;
+use serde_json::Value;
 
-use super::command::{
-    Command, HEAD_DETAIL, LOCAL_MARKER, MarkerHead, PATCH_DETAIL, PATCH_MARKER, PatchData, VALUE_MARKER,
-};
+use super::command::{Command, Target};
 use super::history::Closing;
-use crate::codec;
+use super::marker::{self, Marker};
+use super::seq::Seq;
+use super::update::Update;
+use crate::codec::protobuf::comparable;
+
+/// So much of an input is shown where it differs.
+const SHOWN_CHARACTERS_MAX: usize = 200;
+/// The search attribute in which the official SDKs list the patches of a run.
+const PATCHES_ATTRIBUTE: &str = "TemporalChangeVersion";
 
 /// The place where the code of a workflow and its history part.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +51,7 @@ pub(crate) fn check(
     produced: &[Command],
     recorded: &Closing,
     after: &str,
-) -> Result<Vec<(u64, i64)>, Box<Divergence>> {
+) -> Result<Vec<(Seq, i64)>, Box<Divergence>> {
     let diverge = |event_id, recorded: String, produced: String| {
         Err(Box::new(Divergence { event_id, recorded, produced, after: after.to_owned() }))
     };
@@ -58,11 +68,21 @@ pub(crate) fn check(
         }
         match commands.peek() {
             Some(command) if fits(command, event) => {
+                if let Some((recorded, produced)) = other_input(command, event) {
+                    return diverge(event.event_id, recorded, produced);
+                }
                 begun.extend(command.begins().map(|seq| (seq, event.event_id)));
                 commands.next();
             }
-            _ if is_deprecated_patch(event) => {}
-            Some(command) => return diverge(event.event_id, describe(event), command.to_string()),
+            _ if needs_no_command(event) => {}
+            Some(command) => {
+                let at = command.input().map(|(_, at)| format!(" at {}:{}", at.file(), at.line()));
+                return diverge(
+                    event.event_id,
+                    describe(event),
+                    format!("{command}{}", at.unwrap_or_default()),
+                );
+            }
             None => return diverge(event.event_id, describe(event), "nothing".into()),
         }
     }
@@ -86,48 +106,100 @@ pub(crate) fn describe(event: &HistoryEvent) -> String {
             let name = a.activity_type.as_ref().map_or("", |kind| kind.name.as_str());
             format!("{name}, id {}", a.activity_id)
         }
-        Some(Attributes::MarkerRecordedEventAttributes(a)) => match (patch(event), head(event)) {
-            (Some(patch), _) => format!("patch {:?}", patch.id),
-            (_, Some(head)) => format!("{} {:?}, id {}", a.marker_name, head.name, head.seq),
-            _ => a.marker_name.clone(),
-        },
+        Some(Attributes::MarkerRecordedEventAttributes(a)) => {
+            marker::read(event).map_or_else(|| a.marker_name.clone(), |marker| marker.to_string())
+        }
         Some(Attributes::ActivityTaskCancelRequestedEventAttributes(a)) => {
             format!("of event {}", a.scheduled_event_id)
+        }
+        Some(Attributes::NexusOperationScheduledEventAttributes(a)) => {
+            format!("{}/{}", a.service, a.operation)
+        }
+        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => {
+            format!("{}, id {}", a.workflow_type.as_ref().map_or("", |kind| &kind.name), a.workflow_id)
+        }
+        Some(Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a)) => {
+            format!("{}, {:?}", id_of(a.workflow_execution.as_ref()), a.signal_name)
+        }
+        Some(Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a)) => {
+            id_of(a.workflow_execution.as_ref()).to_owned()
+        }
+        Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => {
+            format!("{:?}, id {}", Update::from_history(a).input().0, a.protocol_instance_id)
+        }
+        Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => {
+            a.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default()
         }
         _ => String::new(),
     };
     if detail.is_empty() { kind } else { format!("{kind}({detail})") }
 }
 
-/// The patch that a marker records.
-pub(crate) fn patch(event: &HistoryEvent) -> Option<PatchData> {
-    marker_detail(event, PATCH_MARKER, PATCH_DETAIL)
+/// A deprecated patch, or the list of patches that an official SDK writes behind each.
+fn needs_no_command(event: &HistoryEvent) -> bool {
+    match &event.attributes {
+        Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(a)) => {
+            a.search_attributes.as_ref().is_some_and(|set| set.indexed_fields.keys().eq([PATCHES_ATTRIBUTE]))
+        }
+        _ => matches!(marker::read(event), Some(Marker::Patch { deprecated: true, .. })),
+    }
 }
 
-/// What a marker of ours belongs to.
-pub(crate) fn head(event: &HistoryEvent) -> Option<MarkerHead> {
-    marker_detail(event, VALUE_MARKER, HEAD_DETAIL)
-        .or_else(|| marker_detail(event, LOCAL_MARKER, HEAD_DETAIL))
-}
-
-fn marker_detail<T: serde::de::DeserializeOwned>(
-    event: &HistoryEvent,
-    name: &str,
-    detail: &str,
-) -> Option<T> {
-    let Some(Attributes::MarkerRecordedEventAttributes(marker)) = &event.attributes else { return None };
-    if marker.marker_name != name {
+/// What an activity or another workflow was given and is given now, if these differ: the recorded outcome would be that
+/// of another call. A field that the code has gained since is no difference.
+fn other_input(command: &Command, event: &HistoryEvent) -> Option<(String, String)> {
+    let (produced, at) = command.input()?;
+    let recorded = match event.attributes.as_ref()? {
+        Attributes::ActivityTaskScheduledEventAttributes(scheduled) => &scheduled.input.as_ref()?.payloads,
+        Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated) => {
+            &initiated.input.as_ref()?.payloads
+        }
+        Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(sent) => {
+            &sent.input.as_ref()?.payloads
+        }
+        Attributes::NexusOperationScheduledEventAttributes(scheduled) => {
+            std::slice::from_ref(scheduled.input.as_ref()?)
+        }
+        _ => match marker::read(event)? {
+            Marker::Local { input, .. } => &input?.payloads,
+            _ => return None,
+        },
+    };
+    let same = |(recorded, produced): (&Payload, &Payload)| {
+        recorded.data == produced.data
+            || matches!((comparable(recorded), comparable(produced)), (Some(r), Some(p)) if has(&p, &r))
+    };
+    if recorded.len() <= produced.len() && recorded.iter().zip(produced).all(same) {
         return None;
     }
-    codec::decode_one(marker.details.get(detail)).ok()
+    let shown = |input: &[Payload]| {
+        let texts = input.iter().map(|payload| String::from_utf8_lossy(&payload.data));
+        texts.collect::<Vec<_>>().join(", ").chars().take(SHOWN_CHARACTERS_MAX).collect::<String>()
+    };
+    Some((
+        format!("{} with the input {}", describe(event), shown(recorded)),
+        format!("{command} with the input {} at {}:{}", shown(produced), at.file(), at.line()),
+    ))
 }
 
-fn is_deprecated_patch(event: &HistoryEvent) -> bool {
-    patch(event).is_some_and(|patch| patch.deprecated)
+fn id_of(execution: Option<&WorkflowExecution>) -> &str {
+    execution.map_or("", |execution| execution.workflow_id.as_str())
 }
 
-/// Whether `event` is what `command` leaves in a history. Arguments are not compared: they may
-/// change between versions of the code without harm to what follows.
+/// Whether a value has all that another one has.
+fn has(value: &Value, other: &Value) -> bool {
+    match (value, other) {
+        (Value::Object(value), Value::Object(other)) => {
+            other.iter().all(|(name, other)| value.get(name).is_some_and(|value| has(value, other)))
+        }
+        (Value::Array(value), Value::Array(other)) => {
+            value.len() == other.len() && value.iter().zip(other).all(|(value, other)| has(value, other))
+        }
+        (value, other) => value == other,
+    }
+}
+
+/// Whether `event` is what `command` leaves in a history.
 fn fits(command: &Command, event: &HistoryEvent) -> bool {
     let Some(attributes) = &event.attributes else { return false };
     match (command, attributes) {
@@ -144,19 +216,48 @@ fn fits(command: &Command, event: &HistoryEvent) -> bool {
             Command::CancelActivity { scheduled_event_id, .. },
             Attributes::ActivityTaskCancelRequestedEventAttributes(a),
         ) => a.scheduled_event_id == *scheduled_event_id,
-        (Command::Patch { id, .. }, Attributes::MarkerRecordedEventAttributes(_)) => {
-            patch(event).is_some_and(|patch| patch.id == *id)
+        (Command::StartChild(s), Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => {
+            a.workflow_id == s.attributes.workflow_id && a.workflow_type == s.attributes.workflow_type
         }
-        (Command::Value { seq, name, .. }, Attributes::MarkerRecordedEventAttributes(a)) => {
-            a.marker_name == VALUE_MARKER && head(event).is_some_and(|h| h.seq == *seq && h.name == *name)
+        (
+            Command::SignalExternal(s),
+            Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a),
+        ) => id_of(a.workflow_execution.as_ref()) == s.target.workflow_id && a.signal_name == s.name,
+        (
+            Command::CancelChild { id, .. }
+            | Command::CancelExternal { target: Target { workflow_id: id, .. }, .. },
+            Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a),
+        ) => id_of(a.workflow_execution.as_ref()) == id,
+        (Command::ScheduleOperation(s), Attributes::NexusOperationScheduledEventAttributes(a)) => {
+            let asked = &s.attributes;
+            (&a.endpoint, &a.service, &a.operation) == (&asked.endpoint, &asked.service, &asked.operation)
         }
-        (Command::LocalResult { seq, name, .. }, Attributes::MarkerRecordedEventAttributes(a)) => {
-            a.marker_name == LOCAL_MARKER && head(event).is_some_and(|h| h.seq == *seq && h.name == *name)
+        (
+            Command::CancelOperation { scheduled_event_id, .. },
+            Attributes::NexusOperationCancelRequestedEventAttributes(a),
+        ) => a.scheduled_event_id == *scheduled_event_id,
+        (Command::AcceptUpdate(update), Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => {
+            a.protocol_instance_id == update.id
         }
+        (
+            Command::AnswerUpdate { id, .. },
+            Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a),
+        ) => a.meta.as_ref().is_some_and(|meta| meta.update_id == *id),
+        (_, Attributes::MarkerRecordedEventAttributes(_)) => match (command, &marker::read(event)) {
+            (Command::Patch { id, .. }, Some(Marker::Patch { id: recorded, .. })) => id == recorded,
+            (Command::Value { seq, name, .. }, Some(Marker::Value { seq: at, name: recorded, .. })) => {
+                (seq, name) == (at, recorded)
+            }
+            (Command::LocalResult { seq, call, .. }, Some(Marker::Local { seq: at, name, .. })) => {
+                (seq, &call.name) == (at, name)
+            }
+            _ => false,
+        },
         (Command::SearchAttributes(fields), Attributes::UpsertWorkflowSearchAttributesEventAttributes(a)) => {
-            let recorded = a.search_attributes.as_ref().map(|s| &s.indexed_fields);
-            recorded
-                .is_some_and(|r| r.len() == fields.len() && fields.keys().all(|name| r.contains_key(name)))
+            a.search_attributes.as_ref().is_some_and(|set| same_names(fields, &set.indexed_fields))
+        }
+        (Command::Memo(fields), Attributes::WorkflowPropertiesModifiedEventAttributes(a)) => {
+            a.upserted_memo.as_ref().is_some_and(|memo| same_names(fields, &memo.fields))
         }
         (Command::Complete(_), Attributes::WorkflowExecutionCompletedEventAttributes(_))
         | (Command::Fail(_), Attributes::WorkflowExecutionFailedEventAttributes(_))
@@ -166,6 +267,10 @@ fn fits(command: &Command, event: &HistoryEvent) -> bool {
         }
         _ => false,
     }
+}
+
+fn same_names(produced: &BTreeMap<String, Payload>, recorded: &HashMap<String, Payload>) -> bool {
+    recorded.len() == produced.len() && produced.keys().all(|name| recorded.contains_key(name))
 }
 
 /// `TimerStarted` of `TIMER_STARTED`.

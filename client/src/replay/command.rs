@@ -1,52 +1,81 @@
-//! What a workflow may ask for.
+//! The commands of a workflow: what it asks of the server.
+
+mod wire;
+
+pub(crate) use wire::to_queue;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use everlog_proto::api::command::v1::command::Attributes;
 use everlog_proto::api::command::v1::{
-    CancelTimerCommandAttributes, CancelWorkflowExecutionCommandAttributes, Command as WireCommand,
-    CompleteWorkflowExecutionCommandAttributes, ContinueAsNewWorkflowExecutionCommandAttributes,
-    FailWorkflowExecutionCommandAttributes, RecordMarkerCommandAttributes,
-    RequestCancelActivityTaskCommandAttributes, ScheduleActivityTaskCommandAttributes,
-    StartTimerCommandAttributes, UpsertWorkflowSearchAttributesCommandAttributes,
+    ScheduleNexusOperationCommandAttributes, StartChildWorkflowExecutionCommandAttributes,
 };
-use everlog_proto::api::common::v1::{
-    ActivityType, Header, Payload, Payloads, SearchAttributes, WorkflowType,
-};
-use everlog_proto::api::enums::v1::{CommandType, TaskQueueKind};
+use everlog_proto::api::common::v1::{Header, Payload, Payloads, RetryPolicy};
+use everlog_proto::api::enums::v1::ParentClosePolicy;
 use everlog_proto::api::failure::v1::Failure;
-use everlog_proto::api::sdk::v1::UserMetadata;
-use everlog_proto::api::taskqueue::v1::TaskQueue;
-use serde::{Deserialize, Serialize};
 
+use super::seq::Seq;
+use super::state::LocalCall;
+use super::update::Update;
 use crate::activity::ActivityOptions;
-use crate::codec;
-use crate::time::to_wire;
 
-/// The marker of a patch, under the name and with the details that the official SDKs give it.
-pub(crate) const PATCH_MARKER: &str = "core_patch";
-pub(crate) const PATCH_DETAIL: &str = "patch-data";
-/// The marker of a value that the workflow computed once.
-pub(crate) const VALUE_MARKER: &str = "everlog_value";
-/// The marker of a local activity's outcome.
-pub(crate) const LOCAL_MARKER: &str = "everlog_local_activity";
-/// The detail of either that tells what it belongs to.
-pub(crate) const HEAD_DETAIL: &str = "head";
-/// The detail of either that holds the value.
-pub(crate) const DATA_DETAIL: &str = "data";
+/// The line in which the code asked for something.
+pub(crate) type CallSite = &'static std::panic::Location<'static>;
 
 /// A command. `seq` is its number within the run, and so the id of its timer or activity.
 #[derive(Debug, Clone)]
 pub(crate) enum Command {
-    StartTimer { seq: u64, after: Duration, summary: Option<String> },
-    CancelTimer { seq: u64 },
+    StartTimer {
+        seq: Seq,
+        after: Duration,
+        summary: Option<String>,
+    },
+    CancelTimer {
+        seq: Seq,
+    },
     ScheduleActivity(Box<ScheduleActivity>),
-    CancelActivity { seq: u64, scheduled_event_id: i64 },
-    Patch { id: String, deprecated: bool },
-    Value { seq: u64, name: String, data: Payload },
-    LocalResult { seq: u64, name: String, attempt: u32, result: Result<Option<Payloads>, Box<Failure>> },
+    CancelActivity {
+        seq: Seq,
+        scheduled_event_id: i64,
+    },
+    StartChild(Box<StartChild>),
+    /// Asks a child to stop.
+    CancelChild {
+        seq: Seq,
+        id: String,
+    },
+    SignalExternal(Box<SignalExternal>),
+    ScheduleOperation(Box<ScheduleOperation>),
+    CancelOperation {
+        seq: Seq,
+        scheduled_event_id: i64,
+    },
+    CancelExternal {
+        seq: Seq,
+        target: Target,
+    },
+    AcceptUpdate(Box<Update>),
+    AnswerUpdate {
+        id: String,
+        outcome: Result<Payloads, Box<Failure>>,
+    },
+    Patch {
+        id: String,
+        deprecated: bool,
+    },
+    Value {
+        seq: Seq,
+        name: String,
+        data: Payload,
+    },
+    LocalResult {
+        seq: Seq,
+        call: Box<LocalCall>,
+        attempt: u32,
+        result: Result<Option<Payloads>, Box<Failure>>,
+    },
     SearchAttributes(BTreeMap<String, Payload>),
+    Memo(BTreeMap<String, Payload>),
     Complete(Payloads),
     Fail(Box<Failure>),
     CancelWorkflow,
@@ -56,145 +85,99 @@ pub(crate) enum Command {
 /// Schedules an activity.
 #[derive(Debug, Clone)]
 pub(crate) struct ScheduleActivity {
-    pub(crate) seq: u64,
+    pub(crate) seq: Seq,
     pub(crate) name: String,
     pub(crate) input: Payloads,
+    pub(crate) header: Option<Header>,
     /// The queue of the workflow, for an activity that names none.
     pub(crate) own_queue: String,
     pub(crate) options: ActivityOptions,
+    pub(crate) at: CallSite,
+}
+
+/// Starts a child workflow.
+#[derive(Debug, Clone)]
+pub(crate) struct StartChild {
+    pub(crate) seq: Seq,
+    pub(crate) attributes: StartChildWorkflowExecutionCommandAttributes,
+    pub(crate) summary: Option<String>,
+    pub(crate) at: CallSite,
+}
+
+/// Sends a signal to another workflow.
+#[derive(Debug, Clone)]
+pub(crate) struct SignalExternal {
+    pub(crate) seq: Seq,
+    pub(crate) target: Target,
+    pub(crate) name: String,
+    pub(crate) input: Payloads,
+    pub(crate) at: CallSite,
+}
+
+/// Schedules a Nexus operation.
+#[derive(Debug, Clone)]
+pub(crate) struct ScheduleOperation {
+    pub(crate) seq: Seq,
+    pub(crate) attributes: ScheduleNexusOperationCommandAttributes,
+    pub(crate) at: CallSite,
+}
+
+/// Another workflow; its current run if none is named.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Target {
+    pub(crate) workflow_id: String,
+    pub(crate) run_id: String,
 }
 
 /// Closes this run and begins the next.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ContinueAsNew {
     pub(crate) workflow: String,
     pub(crate) queue: String,
     pub(crate) input: Payloads,
     pub(crate) header: BTreeMap<String, Payload>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct PatchData {
-    pub(crate) id: String,
-    pub(crate) deprecated: bool,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct MarkerHead {
-    pub(crate) seq: u64,
-    pub(crate) name: String,
-    #[serde(default)]
-    pub(crate) attempt: u32,
+    pub(crate) memo: BTreeMap<String, Payload>,
+    pub(crate) search_attributes: BTreeMap<String, Payload>,
+    pub(crate) retry: Option<RetryPolicy>,
 }
 
 impl Command {
     /// The number of the future that this command began, if it began one.
-    pub(crate) fn begins(&self) -> Option<u64> {
+    pub(crate) fn begins(&self) -> Option<Seq> {
         match self {
             Command::StartTimer { seq, .. } => Some(*seq),
             Command::ScheduleActivity(schedule) => Some(schedule.seq),
+            Command::StartChild(start) => Some(start.seq),
+            Command::SignalExternal(signal) => Some(signal.seq),
+            Command::ScheduleOperation(schedule) => Some(schedule.seq),
+            Command::CancelExternal { seq, .. } => Some(*seq),
+            _ => None,
+        }
+    }
+
+    /// What an activity or another workflow is given, and in which line.
+    pub(crate) fn input(&self) -> Option<(&[Payload], CallSite)> {
+        match self {
+            Command::ScheduleActivity(schedule) => Some((&schedule.input.payloads, schedule.at)),
+            Command::LocalResult { call, .. } => Some((&call.input.payloads, call.at)),
+            Command::StartChild(start) => Some((&start.attributes.input.as_ref()?.payloads, start.at)),
+            Command::SignalExternal(signal) => Some((&signal.input.payloads, signal.at)),
+            Command::ScheduleOperation(schedule) => {
+                Some((std::slice::from_ref(schedule.attributes.input.as_ref()?), schedule.at))
+            }
             _ => None,
         }
     }
 
     /// The number of the future that this command cancels, if it cancels one.
-    pub(crate) fn cancels(&self) -> Option<u64> {
+    pub(crate) fn cancels(&self) -> Option<Seq> {
         match self {
-            Command::CancelTimer { seq } | Command::CancelActivity { seq, .. } => Some(*seq),
+            Command::CancelTimer { seq }
+            | Command::CancelActivity { seq, .. }
+            | Command::CancelOperation { seq, .. }
+            | Command::CancelChild { seq, .. } => Some(*seq),
             _ => None,
         }
-    }
-
-    /// The command as the server takes it.
-    pub(crate) fn into_wire(self, eager: bool) -> Result<WireCommand, codec::CodecError> {
-        let mut user_metadata = None;
-        let (kind, attributes) = match self {
-            Command::StartTimer { seq, after, summary } => {
-                user_metadata = to_metadata(summary)?;
-                (
-                    CommandType::StartTimer,
-                    Attributes::StartTimerCommandAttributes(StartTimerCommandAttributes {
-                        timer_id: seq.to_string(),
-                        start_to_fire_timeout: Some(to_wire(after)),
-                    }),
-                )
-            }
-            Command::CancelTimer { seq } => (
-                CommandType::CancelTimer,
-                Attributes::CancelTimerCommandAttributes(CancelTimerCommandAttributes {
-                    timer_id: seq.to_string(),
-                }),
-            ),
-            Command::ScheduleActivity(schedule) => {
-                user_metadata = to_metadata(schedule.options.summary.clone())?;
-                (CommandType::ScheduleActivityTask, schedule.into_attributes(eager))
-            }
-            Command::CancelActivity { scheduled_event_id, .. } => (
-                CommandType::RequestCancelActivityTask,
-                Attributes::RequestCancelActivityTaskCommandAttributes(
-                    RequestCancelActivityTaskCommandAttributes { scheduled_event_id },
-                ),
-            ),
-            Command::Patch { id, deprecated } => (
-                CommandType::RecordMarker,
-                marker(
-                    PATCH_MARKER,
-                    [(PATCH_DETAIL, codec::encode_one(&PatchData { id, deprecated })?)],
-                    None,
-                ),
-            ),
-            Command::Value { seq, name, data } => {
-                let head = codec::encode_one(&MarkerHead { seq, name, attempt: 0 })?;
-                let details = [(HEAD_DETAIL, head), (DATA_DETAIL, Payloads { payloads: vec![data] })];
-                (CommandType::RecordMarker, marker(VALUE_MARKER, details, None))
-            }
-            Command::LocalResult { seq, name, attempt, result } => {
-                let head = codec::encode_one(&MarkerHead { seq, name, attempt })?;
-                let (data, failure) = match result {
-                    Ok(data) => (data, None),
-                    Err(failure) => (None, Some(*failure)),
-                };
-                let details = [(HEAD_DETAIL, head), (DATA_DETAIL, data.unwrap_or_default())];
-                (CommandType::RecordMarker, marker(LOCAL_MARKER, details, failure))
-            }
-            Command::SearchAttributes(fields) => (
-                CommandType::UpsertWorkflowSearchAttributes,
-                Attributes::UpsertWorkflowSearchAttributesCommandAttributes(
-                    UpsertWorkflowSearchAttributesCommandAttributes {
-                        search_attributes: Some(SearchAttributes {
-                            indexed_fields: fields.into_iter().collect(),
-                        }),
-                    },
-                ),
-            ),
-            Command::Complete(result) => (
-                CommandType::CompleteWorkflowExecution,
-                Attributes::CompleteWorkflowExecutionCommandAttributes(
-                    CompleteWorkflowExecutionCommandAttributes { result: Some(result) },
-                ),
-            ),
-            Command::Fail(failure) => (
-                CommandType::FailWorkflowExecution,
-                Attributes::FailWorkflowExecutionCommandAttributes(FailWorkflowExecutionCommandAttributes {
-                    failure: Some(*failure),
-                }),
-            ),
-            Command::CancelWorkflow => (
-                CommandType::CancelWorkflowExecution,
-                Attributes::CancelWorkflowExecutionCommandAttributes(
-                    CancelWorkflowExecutionCommandAttributes::default(),
-                ),
-            ),
-            Command::ContinueAsNew(next) => {
-                (CommandType::ContinueAsNewWorkflowExecution, next.into_attributes())
-            }
-        };
-        Ok(WireCommand {
-            command_type: kind as i32,
-            user_metadata,
-            attributes: Some(attributes),
-            ..Default::default()
-        })
     }
 }
 
@@ -205,15 +188,31 @@ impl std::fmt::Display for Command {
             Command::CancelTimer { seq } => write!(f, "CancelTimer(id {seq})"),
             Command::ScheduleActivity(s) => write!(f, "ScheduleActivity({}, id {})", s.name, s.seq),
             Command::CancelActivity { seq, .. } => write!(f, "RequestCancelActivity(id {seq})"),
+            Command::StartChild(start) => {
+                let name = start.attributes.workflow_type.as_ref().map_or("", |kind| &kind.name);
+                write!(f, "StartChildWorkflow({name}, id {})", start.attributes.workflow_id)
+            }
+            Command::CancelChild { id, .. } => write!(f, "RequestCancelExternalWorkflow({id})"),
+            Command::SignalExternal(signal) => {
+                write!(f, "SignalExternalWorkflow({}, {:?})", signal.target.workflow_id, signal.name)
+            }
+            Command::CancelExternal { target, .. } => {
+                write!(f, "RequestCancelExternalWorkflow({})", target.workflow_id)
+            }
+            Command::ScheduleOperation(schedule) => {
+                let attributes = &schedule.attributes;
+                write!(f, "ScheduleNexusOperation({}/{})", attributes.service, attributes.operation)
+            }
+            Command::CancelOperation { seq, .. } => write!(f, "RequestCancelNexusOperation(id {seq})"),
+            Command::AcceptUpdate(update) => write!(f, "AcceptUpdate({})", update.id),
+            Command::AnswerUpdate { id, .. } => write!(f, "CompleteUpdate({id})"),
             Command::Patch { id, .. } => write!(f, "RecordMarker(patch {id:?})"),
             Command::Value { seq, name, .. } => write!(f, "RecordMarker(value {name:?}, id {seq})"),
-            Command::LocalResult { seq, name, .. } => {
-                write!(f, "RecordMarker(local activity {name}, id {seq})")
+            Command::LocalResult { seq, call, .. } => {
+                write!(f, "RecordMarker(local activity {}, id {seq})", call.name)
             }
-            Command::SearchAttributes(fields) => {
-                let names: Vec<_> = fields.keys().map(String::as_str).collect();
-                write!(f, "UpsertSearchAttributes({})", names.join(", "))
-            }
+            Command::SearchAttributes(fields) => write!(f, "UpsertSearchAttributes({})", names(fields)),
+            Command::Memo(fields) => write!(f, "UpsertMemo({})", names(fields)),
             Command::Complete(_) => f.write_str("CompleteWorkflow"),
             Command::Fail(failure) => write!(f, "FailWorkflow({})", failure.message),
             Command::CancelWorkflow => f.write_str("CancelWorkflow"),
@@ -222,66 +221,13 @@ impl std::fmt::Display for Command {
     }
 }
 
-impl ScheduleActivity {
-    fn into_attributes(self, eager: bool) -> Attributes {
-        let ActivityOptions {
-            queue,
-            schedule_to_close,
-            schedule_to_start,
-            start_to_close,
-            heartbeat,
-            retry,
-            ..
-        } = self.options;
-        let elsewhere = queue.as_ref().is_some_and(|queue| *queue != self.own_queue);
-        Attributes::ScheduleActivityTaskCommandAttributes(ScheduleActivityTaskCommandAttributes {
-            activity_id: self.seq.to_string(),
-            activity_type: Some(ActivityType { name: self.name }),
-            task_queue: Some(to_queue(queue.unwrap_or(self.own_queue))),
-            input: Some(self.input),
-            schedule_to_close_timeout: schedule_to_close.map(to_wire),
-            schedule_to_start_timeout: schedule_to_start.map(to_wire),
-            start_to_close_timeout: start_to_close.map(to_wire),
-            heartbeat_timeout: heartbeat.map(to_wire),
-            retry_policy: retry.map(|retry| retry.to_wire()),
-            request_eager_execution: eager && !elsewhere,
-            ..Default::default()
-        })
+fn names(fields: &BTreeMap<String, Payload>) -> String {
+    fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
+}
+
+impl StartChild {
+    /// Whether the child goes on when its parent closes.
+    pub(crate) fn outlives_parent(&self) -> bool {
+        self.attributes.parent_close_policy() == ParentClosePolicy::Abandon
     }
-}
-
-impl ContinueAsNew {
-    fn into_attributes(self) -> Attributes {
-        Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(
-            ContinueAsNewWorkflowExecutionCommandAttributes {
-                workflow_type: Some(WorkflowType { name: self.workflow }),
-                task_queue: Some(to_queue(self.queue)),
-                input: Some(self.input),
-                header: Some(Header { fields: self.header.into_iter().collect() }),
-                ..Default::default()
-            },
-        )
-    }
-}
-
-pub(crate) fn to_queue(name: String) -> TaskQueue {
-    TaskQueue { name, kind: TaskQueueKind::Normal as i32, ..Default::default() }
-}
-
-fn marker<const N: usize>(
-    name: &str,
-    details: [(&str, Payloads); N],
-    failure: Option<Failure>,
-) -> Attributes {
-    Attributes::RecordMarkerCommandAttributes(RecordMarkerCommandAttributes {
-        marker_name: name.to_owned(),
-        details: details.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
-        failure,
-        ..Default::default()
-    })
-}
-
-fn to_metadata(summary: Option<String>) -> Result<Option<UserMetadata>, codec::CodecError> {
-    let Some(summary) = summary else { return Ok(None) };
-    Ok(Some(UserMetadata { summary: Some(codec::encode(&summary)?), details: None }))
 }

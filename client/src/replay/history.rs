@@ -65,6 +65,8 @@ pub(crate) struct Opening {
     pub(crate) now: SystemTime,
     pub(crate) suggest_continue_as_new: bool,
     pub(crate) history_size_bytes: i64,
+    /// The run that a reset has made, if this is its first own step.
+    pub(crate) reset_run_id: Option<String>,
 }
 
 /// What the workflow asked for in answer.
@@ -93,7 +95,7 @@ pub(crate) fn steps(
     let fates = fates(&events);
     let mut fates = fates.into_iter();
     let mut steps = VecDeque::new();
-    let mut told = Vec::new();
+    let (mut told, mut reset_run_id) = (Vec::new(), None);
     let mut closing: Option<Closing> = None;
     for event in events {
         let is_started = matches!(event.attributes, Some(Attributes::WorkflowTaskStartedEventAttributes(_)));
@@ -116,6 +118,7 @@ pub(crate) fn steps(
                         now: timestamp_to_system(event.event_time.as_ref()),
                         suggest_continue_as_new: started.suggest_continue_as_new,
                         history_size_bytes: started.history_size_bytes,
+                        reset_run_id: reset_run_id.take(),
                     }));
                 }
             }
@@ -125,6 +128,9 @@ pub(crate) fn steps(
                     completed.sdk_metadata.as_ref().map(|m| m.sdk_name.clone()).unwrap_or_default();
                 closing =
                     Some(Closing { completed_event_id: event.event_id, commands: Vec::new(), sdk_name });
+            }
+            Some(Attributes::WorkflowTaskFailedEventAttributes(failed)) if !failed.new_run_id.is_empty() => {
+                reset_run_id = Some(failed.new_run_id.clone());
             }
             Some(
                 Attributes::WorkflowTaskScheduledEventAttributes(_)

@@ -15,12 +15,26 @@ const HISTORY: &str = "temporal.api.history.v1.History";
 
 /// Reads an export. Fields that this version does not know are passed over.
 pub(crate) fn read(text: &str) -> Result<History, HistoryError> {
-    let unreadable = |error: &dyn std::fmt::Display| HistoryError::Unreadable(error.to_string());
     let mut json = serde_json::Deserializer::from_str(text);
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let message = DynamicMessage::deserialize_with_options(descriptor()?, &mut json, &options)
-        .map_err(|error| unreadable(&error))?;
-    History::decode(message.encode_to_vec().as_slice()).map_err(|error| unreadable(&error))
+    let message =
+        DynamicMessage::deserialize_with_options(descriptor()?, &mut json, &options).map_err(unreadable)?;
+    History::decode(message.encode_to_vec().as_slice()).map_err(unreadable)
+}
+
+/// A history as `temporal workflow show --output json` prints it, for [`Replayer`](super::Replayer) and `everlog
+/// replay`.
+///
+/// # Errors
+/// If a time in it lies outside the years 1 to 9999.
+#[doc = example!(r#"std::fs::write("histories/order.json", to_json(&handle.history().await?)?)?;"#)]
+pub fn to_json(history: &History) -> Result<String, HistoryError> {
+    let message = DynamicMessage::decode(descriptor()?, history.encode_to_vec().as_slice());
+    serde_json::to_string_pretty(&message.map_err(unreadable)?).map_err(unreadable)
+}
+
+fn unreadable(error: impl std::fmt::Display) -> HistoryError {
+    HistoryError::Unreadable(error.to_string())
 }
 
 fn descriptor() -> Result<MessageDescriptor, HistoryError> {

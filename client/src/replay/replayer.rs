@@ -12,7 +12,12 @@ use everlog_proto::api::history::v1::history_event::Attributes;
 use super::history::{HistoryError, Step, steps};
 use super::run::{Definition, Identity, Run, workflow_name};
 use super::{Divergence, TaskError};
+use crate::codec::{Codecs, PayloadCodec};
+use crate::worker::Registry;
 use crate::workflow::{self, Workflow};
+
+/// Events that are replayed for all beginnings of one history, more or less.
+const PREFIX_EVENTS_MAX: usize = 100_000;
 
 /// Replays histories against the workflows it is given.
 ///
@@ -28,6 +33,7 @@ use crate::workflow::{self, Workflow};
 #[derive(Default)]
 pub struct Replayer {
     workflows: HashMap<&'static str, Arc<Definition>>,
+    codecs: Codecs,
 }
 
 /// What a replay that went well has seen.
@@ -71,6 +77,11 @@ pub enum ReplayError {
 
 impl ReplayError {
     /// The place where code and history part, if that is what is wrong.
+    #[doc = example!(
+        r#"if let Err(error) = Replayer::new().workflow(order).check_dir("histories") {"#,
+        r#"    println!("{:?}", error.divergence().map(|at| at.event_id));"#,
+        "}"
+    )]
     pub fn divergence(&self) -> Option<&Divergence> {
         match self {
             ReplayError::Task(TaskError::Divergence(divergence)) => Some(divergence),
@@ -82,17 +93,35 @@ impl ReplayError {
 
 impl Replayer {
     /// A replayer that knows no workflow yet.
+    #[doc = example!("let replayer = Replayer::new().workflow(order);")]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Replays histories of this workflow.
-    pub fn workflow<W: Workflow>(mut self, _: W) -> Self {
+    #[doc = example!(r#"Replayer::new().workflow(order).check_dir("histories")?;"#)]
+    pub fn workflow<W: Workflow>(mut self, _: impl FnOnce() -> W) -> Self {
         self.workflows.insert(W::NAME, Arc::new(workflow::definition::<W>()));
         self
     }
 
+    /// Replays histories of the workflows in a worker's registry.
+    #[doc = example!(r#"Replayer::new().registry(&registry).check_dir("histories")?;"#)]
+    pub fn registry(mut self, registry: &Registry) -> Self {
+        self.workflows.extend(registry.all_workflows());
+        self
+    }
+
+    /// Reads histories whose values a client's codec has changed; see
+    /// [`Connect::codec`](crate::client::Connect::codec).
+    #[doc = example!(r#"Replayer::new().workflow(order).codec(codec::Compression).check_dir("histories")?;"#)]
+    pub fn codec(mut self, codec: impl PayloadCodec) -> Self {
+        self.codecs.push(codec);
+        self
+    }
+
     /// Replays a history, for example the one that `handle.history()` returns.
+    #[doc = example!("Replayer::new().workflow(order).check(&handle.history().await?)?;")]
     pub fn check(&self, history: &History) -> Result<Report, ReplayError> {
         // On a thread of its own, so that a test that runs on an async runtime proves as much as a worker.
         let checked = std::thread::scope(|scope| scope.spawn(|| self.replay(history)).join());
@@ -100,13 +129,38 @@ impl Replayer {
             .unwrap_or_else(|panic| Err(TaskError::Panicked(crate::failure::panic_message(&*panic)).into()))
     }
 
+    /// Replays a history up to each of its workflow tasks, every time from the beginning, as workers do that take the
+    /// workflow over. What differs from one time to the next, such as the order of a hash map, is found here. A long
+    /// history is replayed up to so many of them that it takes seconds.
+    #[doc = example!("Replayer::new().workflow(order).check_prefixes(&handle.history().await?)?;")]
+    pub fn check_prefixes(&self, history: &History) -> Result<Report, ReplayError> {
+        let steps = steps(history.events.clone(), 0, 0).map_err(TaskError::from)?;
+        let ends: Vec<usize> = steps
+            .iter()
+            .filter_map(|step| match step {
+                Step::Closing(closing) => usize::try_from(closing.last_event_id()).ok(),
+                Step::Opening(_) => None,
+            })
+            .collect();
+        let stride = ends.iter().sum::<usize>() / PREFIX_EVENTS_MAX + 1;
+        for end in ends.into_iter().step_by(stride) {
+            let events = history.events.iter().take(end).cloned().collect();
+            self.check(&History { events })?;
+        }
+        self.check(history)
+    }
+
     /// Replays a history that was exported as JSON.
+    #[doc = example!(
+        r#"Replayer::new().workflow(order).check_json(&std::fs::read_to_string("order.json")?)?;"#
+    )]
     #[cfg(feature = "json-history")]
     pub fn check_json(&self, text: &str) -> Result<Report, ReplayError> {
         self.check(&super::json::read(text).map_err(TaskError::from)?)
     }
 
     /// Replays a history from a file of JSON.
+    #[doc = example!(r#"Replayer::new().workflow(order).check_file("histories/order.json")?;"#)]
     #[cfg(feature = "json-history")]
     pub fn check_file(&self, path: impl AsRef<Path>) -> Result<Report, ReplayError> {
         let path = path.as_ref().to_owned();
@@ -120,6 +174,7 @@ impl Replayer {
 
     /// Replays all histories of a directory. A directory without any is an error: such a test proves
     /// nothing.
+    #[doc = example!(r#"Replayer::new().workflow(order).check_dir("histories")?;"#)]
     #[cfg(feature = "json-history")]
     pub fn check_dir(&self, path: impl AsRef<Path>) -> Result<Vec<Report>, ReplayError> {
         let directory = path.as_ref().to_owned();
@@ -137,7 +192,11 @@ impl Replayer {
     }
 
     fn replay(&self, history: &History) -> Result<Report, ReplayError> {
-        let events = history.events.clone();
+        let mut history = history.clone();
+        self.codecs
+            .decode(&mut history)
+            .map_err(|error| TaskError::from(HistoryError::Unreadable(error.to_string())))?;
+        let events = history.events;
         let count = events.len();
         let name = workflow_name(&events).map_err(TaskError::from)?;
         let first = events.first().ok_or(HistoryError::Empty).map_err(TaskError::from)?.clone();

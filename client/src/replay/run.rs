@@ -1,6 +1,6 @@
 //! One run of a workflow, brought forward by its history.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -11,14 +11,21 @@ use std::time::Duration;
 
 use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use everlog_proto::api::failure::v1::Failure;
-use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_proto::api::history::v1::history_event::Attributes;
+use everlog_proto::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
+use everlog_proto::api::protocol::v1::Message;
+use everlog_proto::api::update::v1::Request;
+use serde_json::json;
 
 use super::TaskError;
-use super::check::{Divergence, check, describe, head, patch};
-use super::command::{Command, ContinueAsNew, DATA_DETAIL, LOCAL_MARKER, VALUE_MARKER};
+use super::check::{Divergence, check, describe};
+use super::command::{Command, ContinueAsNew};
 use super::history::{Closing, HistoryError, Opening, Step, unsupported};
+use super::marker::{self, Marker};
+use super::outcome::outcome;
+use super::seq::{Seq, Series};
 use super::state::{Ahead, LocalTask, Resolution, RunState};
+use super::update::Update;
 use super::waker::Alarm;
 use crate::codec::{self, CodecError};
 use crate::failure;
@@ -31,9 +38,13 @@ const SELF_WAKES_MAX: u32 = 10_000;
 const TASK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// Header fields under this prefix carry messages that the run before had not received.
 const UNREAD_PREFIX: &str = "everlog-unread/";
+/// The header field of a run whose predecessor was asked to stop.
+const CANCELLED_FIELD: &str = "everlog-unread/cancellation";
 /// The queries that every workflow answers.
 pub(crate) const STATE_QUERY: &str = "state";
 const STACK_QUERY: &str = "__stack_trace";
+/// The Web UI asks this one for the names that it offers.
+const METADATA_QUERY: &str = "__temporal_workflow_metadata";
 
 /// The future of a workflow, its types forgotten.
 pub(crate) type WorkflowFuture = Pin<Box<dyn Future<Output = Result<Payloads, RunFailure>>>>;
@@ -62,11 +73,22 @@ pub(crate) struct Run {
     waker: Waker,
     outcome: Option<Outcome>,
     closed: bool,
+    /// The run inherited a cancellation, and has waited for nothing since.
+    is_born_cancelled: bool,
     /// The commands of the last step; the next events must show them.
     issued: Vec<Command>,
     last_event_id: i64,
     last_started_id: i64,
     task_timeout: Duration,
+    before_poll: Option<Box<dyn Fn()>>,
+    /// Updates that came with the task in hand.
+    updates: Vec<Update>,
+    /// The requests of updates whose events of acceptance do not repeat them, by id.
+    admitted: BTreeMap<String, Request>,
+    /// The replies to updates that were refused.
+    refusals: Vec<Message>,
+    /// Whether the last task told the code nothing.
+    told_nothing: bool,
     /// Whether the history already names this crate as the worker's software.
     pub(crate) sdk_recorded: bool,
 }
@@ -105,13 +127,12 @@ impl Run {
             return Err(HistoryError::Beginning(first.event_id).into());
         };
         let info = Info::new(&identity, first, started);
-        // Not the run's own id: a run that was reset keeps the numbers it drew before.
-        let seed = if started.original_execution_run_id.is_empty() {
-            &identity.run_id
-        } else {
-            &started.original_execution_run_id
-        };
-        let state = RunState::new(info, seed);
+        let state = RunState::new(info, kept(started));
+        let is_born_cancelled =
+            started.header.as_ref().is_some_and(|header| header.fields.contains_key(CANCELLED_FIELD));
+        if is_born_cancelled {
+            state.cancel();
+        }
         for (name, input) in unread(started.header.as_ref()) {
             state.deliver(&name, input);
         }
@@ -124,12 +145,40 @@ impl Run {
             alarm,
             outcome: None,
             closed: false,
+            is_born_cancelled,
             issued: Vec::new(),
             last_event_id: 0,
             last_started_id: 0,
             task_timeout: from_wire(started.workflow_task_timeout.as_ref()).unwrap_or(TASK_TIMEOUT_DEFAULT),
+            before_poll: None,
+            updates: Vec::new(),
+            admitted: BTreeMap::new(),
+            refusals: Vec::new(),
+            told_nothing: false,
             sdk_recorded: false,
         })
+    }
+
+    /// Calls `told` whenever the workflow's code is about to run.
+    pub(crate) fn before_poll(mut self, told: impl Fn() + 'static) -> Self {
+        self.before_poll = Some(Box::new(told));
+        self
+    }
+
+    /// Updates that come with the live step, after its events.
+    pub(crate) fn expect(&mut self, updates: Vec<Update>) {
+        self.updates = updates;
+    }
+
+    /// The replies to updates that were refused in the live step.
+    pub(crate) fn take_refusals(&mut self) -> Vec<Message> {
+        std::mem::take(&mut self.refusals)
+    }
+
+    /// Whether the last step may be forgotten: the server writes no events for a task that an update needed, if
+    /// nothing came of it.
+    pub(crate) fn may_be_forgotten(&self) -> bool {
+        self.told_nothing && self.issued.is_empty()
     }
 
     /// The last event that was lived through.
@@ -172,6 +221,11 @@ impl Run {
         self.task_timeout
     }
 
+    /// The size of the history up to the last task, as the server counts it.
+    pub(crate) fn history_bytes(&self) -> usize {
+        usize::try_from(self.state.history().1).unwrap_or_default()
+    }
+
     /// Whether the workflow has returned, or continues as a new run.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed
@@ -196,7 +250,7 @@ impl Run {
     /// Gives a local activity its outcome, in the live step.
     pub(crate) fn resolve_local(
         &mut self,
-        seq: u64,
+        seq: Seq,
         attempt: u32,
         result: Result<Option<Payloads>, Box<Failure>>,
     ) -> Result<(), TaskError> {
@@ -212,6 +266,9 @@ impl Run {
             let waits = self.state.waits();
             let text = if waits.is_empty() { "not waiting".into() } else { waits.join("\n") };
             return codec::encode_one(&text).map_err(|error| error.to_string());
+        }
+        if name == METADATA_QUERY {
+            return self.metadata().map_err(|error| error.to_string());
         }
         let published = self.state.published();
         if let Some(handler) = self.state.query_handler(name) {
@@ -230,15 +287,43 @@ impl Run {
         Err(format!("unknown query {name:?}; this workflow answers: {}", known.join(", ")))
     }
 
+    /// The API's `WorkflowMetadata`.
+    fn metadata(&self) -> Result<Payloads, CodecError> {
+        let named =
+            |names: Vec<String>| names.into_iter().map(|name| json!({ "name": name })).collect::<Vec<_>>();
+        let mut queries = self.state.query_names();
+        queries.extend([STATE_QUERY.into(), STACK_QUERY.into()]);
+        let (signals, updates) = self.state.message_names();
+        let definition = json!({
+            "type": self.definition.name,
+            "queryDefinitions": named(queries),
+            "signalDefinitions": named(signals),
+            "updateDefinitions": named(updates),
+        });
+        codec::protobuf::of_json("temporal.api.sdk.v1.WorkflowMetadata", &json!({ "definition": definition }))
+    }
+
     fn open(&mut self, opening: Opening, closing: Option<&Closing>) -> Result<(), TaskError> {
         let replaying = closing.is_some();
         self.state.open(&opening, replaying, closing.map(look_ahead).unwrap_or_default());
+        self.is_born_cancelled &= self.last_started_id == 0;
         self.last_started_id = opening.started_event_id;
         self.last_event_id = opening.started_event_id;
         for event in &opening.events {
             let concerns_code = self.apply(event)?;
             if concerns_code && !self.closed {
                 self.poll()?;
+            }
+        }
+        self.told_nothing = opening.events.is_empty();
+        match closing {
+            Some(closing) => closing.commands.iter().try_for_each(|event| self.update_again(event))?,
+            None => {
+                // A reset applies updates again by events, with or without a message.
+                let sent = std::mem::take(&mut self.updates);
+                let mut updates: Vec<_> = opening.events.iter().filter_map(Update::from_admission).collect();
+                updates.retain(|update| sent.iter().all(|other| other.id != update.id));
+                updates.into_iter().chain(sent).try_for_each(|update| self.update(update))?;
             }
         }
         for marker in closing.iter().flat_map(|closing| &closing.commands) {
@@ -263,50 +348,57 @@ impl Run {
     fn apply(&mut self, event: &HistoryEvent) -> Result<bool, TaskError> {
         let known = match &event.attributes {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => {
-                let cx = Cx::new(Rc::clone(&self.state));
-                self.future = Some((self.definition.start)(cx, started.input.as_ref())?);
+                self.begin(started.input.as_ref())?;
                 true
             }
             Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) => {
-                self.state.deliver(&signal.signal_name, signal.input.clone().unwrap_or_default());
+                self.state.reach_signal(&signal.signal_name, event.event_id);
                 true
             }
             Some(Attributes::WorkflowExecutionCancelRequestedEventAttributes(_)) => {
                 self.state.cancel();
                 true
             }
-            Some(Attributes::TimerFiredEventAttributes(fired)) => {
-                fired.timer_id.parse().is_ok_and(|seq| self.state.resolve(seq, Resolution::Fired))
+            Some(Attributes::TimerFiredEventAttributes(fired)) => fired
+                .timer_id
+                .parse()
+                .is_ok_and(|id| self.state.resolve(Series::Timer.at(id), Resolution::Fired)),
+            Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(started)) => {
+                self.state.child_started(started.initiated_event_id)
             }
-            Some(Attributes::ActivityTaskCompletedEventAttributes(done)) => {
-                let resolution = Resolution::Completed(done.result.clone());
-                self.state.resolve_activity(done.scheduled_event_id, resolution)
-            }
-            Some(Attributes::ActivityTaskFailedEventAttributes(failed)) => {
-                let resolution = Resolution::Failed(failed.failure.clone().map(Box::new));
-                self.state.resolve_activity(failed.scheduled_event_id, resolution)
-            }
-            Some(Attributes::ActivityTaskTimedOutEventAttributes(timed_out)) => {
-                let resolution = Resolution::Failed(timed_out.failure.clone().map(Box::new));
-                self.state.resolve_activity(timed_out.scheduled_event_id, resolution)
-            }
-            Some(Attributes::ActivityTaskCanceledEventAttributes(cancelled)) => {
-                self.state.resolve_activity(cancelled.scheduled_event_id, Resolution::Cancelled)
+            Some(Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(admitted)) => {
+                if let Some(request) = &admitted.request {
+                    let id = request.meta.as_ref().map(|meta| meta.update_id.clone()).unwrap_or_default();
+                    self.admitted.insert(id, request.clone());
+                }
+                return Ok(false);
             }
             // Facts that the code is not told.
             Some(
                 Attributes::ActivityTaskStartedEventAttributes(_)
+                | Attributes::NexusOperationStartedEventAttributes(_)
+                | Attributes::NexusOperationCancelRequestCompletedEventAttributes(_)
+                | Attributes::NexusOperationCancelRequestFailedEventAttributes(_)
                 | Attributes::WorkflowExecutionTerminatedEventAttributes(_)
                 | Attributes::WorkflowExecutionTimedOutEventAttributes(_)
                 | Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(_)
                 | Attributes::WorkflowPropertiesModifiedExternallyEventAttributes(_)
                 | Attributes::ActivityPropertiesModifiedExternallyEventAttributes(_)
-                | Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(_)
                 | Attributes::WorkflowExecutionPausedEventAttributes(_)
                 | Attributes::WorkflowExecutionUnpausedEventAttributes(_),
             ) => return Ok(false),
-            _ if event.worker_may_ignore => return Ok(false),
-            _ => return Err(unsupported(event).into()),
+            // The answer to the request that a child stops: its end is what counts.
+            Some(
+                answer @ (Attributes::ExternalWorkflowExecutionCancelRequestedEventAttributes(_)
+                | Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_)),
+            ) => {
+                return Ok(outcome(answer).is_some_and(|(begun, came)| self.state.resolve_begun(begun, came)));
+            }
+            attributes => match attributes.as_ref().and_then(outcome) {
+                Some((begun_event_id, resolution)) => self.state.resolve_begun(begun_event_id, resolution),
+                None if event.worker_may_ignore => return Ok(false),
+                None => return Err(unsupported(event).into()),
+            },
         };
         if known || self.closed {
             return Ok(known);
@@ -319,45 +411,82 @@ impl Run {
         })))
     }
 
+    /// Hands an update to the workflow, or refuses it.
+    fn update(&mut self, mut update: Update) -> Result<(), TaskError> {
+        if self.closed {
+            return Ok(());
+        }
+        update.request = update.request.or_else(|| self.admitted.remove(&update.id));
+        let (name, input) = update.input();
+        let checked = self.state.update_check(&name).and_then(|check| {
+            catch_unwind(AssertUnwindSafe(|| check(&input))).unwrap_or_else(|panic| {
+                Err(format!("the check panicked: {}", failure::panic_message(&*panic)))
+            })
+        });
+        match checked {
+            Ok(()) => self.accept(update),
+            Err(reason) => {
+                self.refusals.push(update.refused(&reason));
+                Ok(())
+            }
+        }
+    }
+
+    /// Hands an update to the workflow that it accepted before.
+    fn update_again(&mut self, event: &HistoryEvent) -> Result<(), TaskError> {
+        let Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted)) = &event.attributes
+        else {
+            return Ok(());
+        };
+        let mut update = Update::from_history(accepted);
+        update.request = update.request.or_else(|| self.admitted.remove(&update.id));
+        if self.closed { Ok(()) } else { self.accept(update) }
+    }
+
+    fn accept(&mut self, update: Update) -> Result<(), TaskError> {
+        self.state.accept_update(update);
+        self.poll()
+    }
+
     /// Applies the outcome of a local activity from its marker. Within a step, these come after all
     /// events, as they did when the step was live.
     fn apply_local_marker(&mut self, event: &HistoryEvent) -> Result<(), TaskError> {
-        let Some(Attributes::MarkerRecordedEventAttributes(marker)) = &event.attributes else {
-            return Ok(());
-        };
-        if marker.marker_name != LOCAL_MARKER {
-            return Ok(());
-        }
-        let Some(head) = head(event) else {
-            return Err(HistoryError::Unreadable(format!("marker of event {}", event.event_id)).into());
-        };
-        let result = match &marker.failure {
-            Some(failure) => Err(Box::new(failure.clone())),
-            None => Ok(marker.details.get(DATA_DETAIL).cloned()),
-        };
-        self.apply_local(head.seq, head.attempt, result)
+        let Some(Marker::Local { seq, attempt, result, .. }) = marker::read(event) else { return Ok(()) };
+        let result = result.map(Option::<&_>::cloned).map_err(|failure| Box::new(failure.clone()));
+        self.apply_local(seq, attempt, result)
     }
 
     fn apply_local(
         &mut self,
-        seq: u64,
+        seq: Seq,
         attempt: u32,
         result: Result<Option<Payloads>, Box<Failure>>,
     ) -> Result<(), TaskError> {
         // A local activity that the code has given up leaves no trace.
-        let Some(name) = self.state.local_name(seq) else { return Ok(()) };
+        let Some(call) = self.state.local_call(seq) else { return Ok(()) };
         let resolution = match &result {
             Ok(data) => Resolution::Completed(data.clone()),
             Err(failure) => Resolution::Failed(Some(failure.clone())),
         };
-        self.state.push(Command::LocalResult { seq, name, attempt, result });
+        self.state.push(Command::LocalResult { seq, call: Box::new(call), attempt, result });
         self.state.resolve(seq, resolution);
         if self.closed { Ok(()) } else { self.poll() }
     }
 
     fn poll(&mut self) -> Result<(), TaskError> {
-        let Some(future) = &mut self.future else { return Ok(()) };
+        let info = &self.state.info;
+        let replaying = self.state.is_replaying();
+        let span = tracing::info_span!("workflow", workflow = info.workflow_id, run = info.run_id, replaying)
+            .entered();
+        let polled = self.poll_until_idle();
+        drop(span);
+        polled
+    }
+
+    fn poll_until_idle(&mut self) -> Result<(), TaskError> {
         for _ in 0..SELF_WAKES_MAX {
+            let Some(future) = &mut self.future else { return Ok(()) };
+            self.before_poll.iter().for_each(|told| told());
             self.alarm.take_rung();
             self.state.shields.set(0);
             let mut context = Context::from_waker(&self.waker);
@@ -367,15 +496,20 @@ impl Run {
                 return Err(TaskError::Divergence(divergence));
             }
             if let Poll::Ready(result) = polled {
-                self.state.forget_given_up();
+                self.state.settle_last_given_up();
                 self.outcome = Some(Outcome::Returned(result));
                 self.put_away();
                 return Ok(());
             }
             if let Some(next) = self.state.take_next_run() {
-                self.outcome = Some(Outcome::NextRun(next));
-                self.put_away();
-                return Ok(());
+                if self.state.can_carry_unread() {
+                    self.state.settle_last_given_up();
+                    self.outcome = Some(Outcome::NextRun(next));
+                    self.put_away();
+                    return Ok(());
+                }
+                self.begin_again(next)?;
+                continue;
             }
             self.state.settle_given_up();
             if self.alarm.take_rung() {
@@ -389,16 +523,54 @@ impl Run {
         Err(TaskError::Spinning(SELF_WAKES_MAX))
     }
 
+    /// More messages are unread than the next run could be given. So what it would do is done in this one, where they
+    /// are.
+    fn begin_again(&mut self, next: ContinueAsNew) -> Result<(), TaskError> {
+        if next.workflow != self.definition.name {
+            return Err(TaskError::Backlog(next.workflow));
+        }
+        if !self.state.is_replaying() {
+            let workflow = &self.state.info.workflow_id;
+            tracing::warn!(workflow, "too many messages are unread for a next run; this one begins again");
+        }
+        self.drop_future();
+        self.begin(Some(&next.input))
+    }
+
+    /// Makes the workflow's future. Reading its input is code of the user as well, and may panic.
+    fn begin(&mut self, input: Option<&Payloads>) -> Result<(), TaskError> {
+        let cx = Cx::new(Rc::clone(&self.state));
+        let begun = catch_unwind(AssertUnwindSafe(|| (self.definition.start)(cx, input)))
+            .map_err(|panic| TaskError::Panicked(failure::panic_message(&*panic)))?;
+        self.future = Some(begun?);
+        Ok(())
+    }
+
     /// Ends the step: what was produced is what the history has to show.
     fn issue(&mut self) {
+        if matches!(self.outcome, Some(Outcome::Returned(_)))
+            && !self.state.is_replaying()
+            && let unread @ 1.. = self.state.take_unread().len()
+        {
+            tracing::warn!(
+                workflow = self.state.info.workflow_id,
+                unread,
+                "a workflow ends with unread messages"
+            );
+        }
         match self.outcome.take() {
             Some(Outcome::Returned(Ok(result))) => self.state.push(Command::Complete(result)),
             Some(Outcome::Returned(Err(failed))) if failed.cancelled && self.state.is_cancelled() => {
                 self.state.push(Command::CancelWorkflow);
             }
             Some(Outcome::Returned(Err(failed))) => self.state.push(Command::Fail(Box::new(failed.failure))),
+            // Code that ignores errors would hand the cancellation from run to run, without a pause or an end.
+            Some(Outcome::NextRun(_)) if self.is_born_cancelled => self.state.push(Command::CancelWorkflow),
             Some(Outcome::NextRun(mut next)) => {
                 next.header.extend(carry(self.state.take_unread()));
+                if self.state.is_cancelled() {
+                    next.header.insert(CANCELLED_FIELD.to_owned(), Payload::default());
+                }
                 self.state.push(Command::ContinueAsNew(Box::new(next)));
             }
             None => {}
@@ -410,6 +582,10 @@ impl Run {
     fn put_away(&mut self) {
         self.closed = true;
         self.state.set_closing();
+        self.drop_future();
+    }
+
+    fn drop_future(&mut self) {
         let future = self.future.take();
         // A panic in a destructor must not take the other workflows of the thread along.
         if catch_unwind(AssertUnwindSafe(|| drop(future))).is_err() {
@@ -424,18 +600,29 @@ impl Drop for Run {
     }
 }
 
+/// What the next run gets of this one.
+fn kept(started: &WorkflowExecutionStartedEventAttributes) -> ContinueAsNew {
+    let fields = |fields: Option<&HashMap<String, Payload>>| -> BTreeMap<_, _> {
+        fields.into_iter().flatten().map(|(name, value)| (name.clone(), value.clone())).collect()
+    };
+    let mut header = fields(started.header.as_ref().map(|header| &header.fields));
+    header.retain(|name, _| !name.starts_with(UNREAD_PREFIX));
+    ContinueAsNew {
+        header,
+        memo: fields(started.memo.as_ref().map(|memo| &memo.fields)),
+        search_attributes: fields(started.search_attributes.as_ref().map(|found| &found.indexed_fields)),
+        retry: started.retry_policy.clone(),
+        ..ContinueAsNew::default()
+    }
+}
+
 fn look_ahead(closing: &Closing) -> Ahead {
     let mut ahead = Ahead { closing_event_id: closing.completed_event_id, ..Ahead::default() };
-    for event in &closing.commands {
-        if let Some(patch) = patch(event) {
-            ahead.patches.insert(patch.id);
-        }
-        if let Some(Attributes::MarkerRecordedEventAttributes(marker)) = &event.attributes
-            && marker.marker_name == VALUE_MARKER
-            && let Some(head) = head(event)
-            && let Some(data) = marker.details.get(DATA_DETAIL).and_then(|data| data.payloads.first())
-        {
-            ahead.values.insert(head.seq, (head.name, data.clone()));
+    for marker in closing.commands.iter().filter_map(marker::read) {
+        match marker {
+            Marker::Patch { id, .. } => ahead.patches.extend([id]),
+            Marker::Value { seq, name, value } => ahead.values.extend([(seq, (name, value.clone()))]),
+            Marker::Local { .. } => {}
         }
     }
     ahead

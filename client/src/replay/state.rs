@@ -14,14 +14,25 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use everlog_proto::api::common::v1::{Payload, Payloads};
+use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use everlog_proto::api::failure::v1::Failure;
+use prost::Message as _;
 
 use super::check::Divergence;
-use super::command::{Command, ContinueAsNew};
+use super::command::{CallSite, Command, ContinueAsNew};
+use super::seq::{Counters, Seq};
 use crate::activity::ActivityOptions;
+use crate::error::RemoteError;
 use crate::random::Random;
 use crate::workflow::Info;
+
+/// A next run is given unread messages of so many bytes at most: half of what the server takes in one call.
+const CARRIED_BYTES_MAX: usize = 2 << 20;
+/// The key of a message in a header.
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
+
+/// Decides whether an update is accepted, and says why not.
+pub(crate) type UpdateCheck = Rc<dyn Fn(&Payloads) -> Result<(), String>>;
 
 /// A handler of a query.
 pub(crate) type QueryHandler = Rc<dyn Fn(Option<&Payloads>, Option<&Payload>) -> Result<Payloads, String>>;
@@ -42,24 +53,34 @@ struct Inner {
     history_length: i64,
     history_size_bytes: i64,
     suggest_continue_as_new: bool,
-    next_seq: u64,
+    counters: Counters,
     next_wait: u64,
     /// Commands of the current step, in the order in which their futures were built.
     commands: Vec<Command>,
-    /// Futures that were given up during the current poll, to be cancelled at its end, by number.
-    given_up: BTreeSet<u64>,
-    slots: BTreeMap<u64, Slot>,
-    activities: BTreeMap<i64, u64>,
-    channels: BTreeMap<String, Channel>,
+    /// Futures that were given up during the current poll, to be cancelled before the next command, by number.
+    given_up: BTreeSet<Seq>,
+    slots: BTreeMap<Seq, Slot>,
+    /// The numbers of what events began, by the ids of these.
+    begun: BTreeMap<i64, Seq>,
+    channels: BTreeMap<String, Channel<Payloads>>,
+    /// Signals of the current step whose events are not applied yet, by name, with the ids of these.
+    upcoming: BTreeMap<String, VecDeque<(i64, Payloads)>>,
+    updates: BTreeMap<String, Updates>,
+    /// Bytes of the messages that nobody has received.
+    unread_bytes: usize,
     cancel_waits: BTreeMap<u64, Waker>,
     patches: BTreeMap<String, bool>,
     ahead: Ahead,
     divergence: Option<Box<Divergence>>,
     next_run: Option<ContinueAsNew>,
+    /// What the next run gets if the code says nothing else.
+    kept: ContinueAsNew,
     published: Option<Payload>,
     queries: BTreeMap<String, QueryHandler>,
     random: Random,
-    last_call: String,
+    /// Names the children that are given no id. It is not the one of the code, whose numbers must not depend on that.
+    child_ids: Random,
+    last_call: LastCall,
 }
 
 /// What the history is known to hold beyond the events applied so far: the markers that the current
@@ -67,7 +88,7 @@ struct Inner {
 #[derive(Debug, Default)]
 pub(crate) struct Ahead {
     pub(crate) patches: BTreeSet<String>,
-    pub(crate) values: BTreeMap<u64, (String, Payload)>,
+    pub(crate) values: BTreeMap<Seq, (String, Payload)>,
     /// The event that closes the current step, for reports.
     pub(crate) closing_event_id: i64,
 }
@@ -79,6 +100,8 @@ struct Slot {
     phase: Phase,
     /// The code is no longer interested, but the server may still answer.
     abandoned: bool,
+    /// It was, or is about to be, asked to stop.
+    stopping: bool,
     waker: Option<Waker>,
 }
 
@@ -93,16 +116,54 @@ enum Phase {
     },
     /// A local activity that has not been started by this worker yet.
     LocalWaiting(Box<LocalTask>),
-    LocalRunning {
-        name: String,
-    },
+    LocalRunning(Box<LocalCall>),
     Done(Resolution),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug)]
 enum Kind {
     Timer,
-    Activity,
+    Activity {
+        /// A cancellation waits until it has stopped.
+        is_awaited: bool,
+    },
+    Child {
+        id: String,
+        is_started: bool,
+        /// It goes on when its parent closes.
+        outlives_parent: bool,
+    },
+    Operation,
+    External,
+}
+
+impl Kind {
+    /// Whether it is told to stop, and may need some time for that.
+    fn stops_slowly(&self) -> bool {
+        matches!(self, Kind::Activity { is_awaited: true } | Kind::Child { .. } | Kind::Operation)
+    }
+}
+
+/// The last thing that the code asked for, and in which line.
+#[derive(Debug, Clone)]
+struct LastCall {
+    what: String,
+    at: Option<CallSite>,
+}
+
+impl LastCall {
+    fn new(what: impl Into<String>, at: Option<CallSite>) -> Self {
+        Self { what: what.into(), at }
+    }
+}
+
+impl std::fmt::Display for LastCall {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.at {
+            Some(at) => write!(f, "{} at {}:{}", self.what, at.file(), at.line()),
+            None => f.write_str(&self.what),
+        }
+    }
 }
 
 /// What came of a future.
@@ -112,27 +173,71 @@ pub(crate) enum Resolution {
     Completed(Option<Payloads>),
     Failed(Option<Box<Failure>>),
     Cancelled,
+    /// The server did not do it, or undid it.
+    Refused(Box<RemoteError>),
 }
 
 /// A local activity, to be run by the worker that runs the workflow.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalTask {
-    pub(crate) seq: u64,
-    pub(crate) name: String,
-    pub(crate) input: Payloads,
+    pub(crate) seq: Seq,
+    pub(crate) call: LocalCall,
     pub(crate) options: ActivityOptions,
 }
 
-#[derive(Default)]
-struct Channel {
-    queue: VecDeque<Payloads>,
+/// What the code asked a local activity for.
+#[derive(Debug, Clone)]
+pub(crate) struct LocalCall {
+    pub(crate) name: String,
+    pub(crate) input: Payloads,
+    pub(crate) header: Option<Header>,
+    pub(crate) at: CallSite,
+}
+
+/// The random numbers of the code, and those that name children.
+fn generators(run_id: &str) -> (Random, Random) {
+    (Random::from_text(run_id), Random::from_text(&format!("{run_id}/children")))
+}
+
+/// What a message takes in the header of the next run.
+fn weight(message: &Payloads) -> usize {
+    message.encoded_len() + MESSAGE_OVERHEAD_BYTES
+}
+
+/// Messages of one name, and who waits for them.
+struct Channel<T> {
+    queue: VecDeque<T>,
     waits: BTreeMap<u64, Waker>,
+}
+
+impl<T> Default for Channel<T> {
+    fn default() -> Self {
+        Self { queue: VecDeque::new(), waits: BTreeMap::new() }
+    }
+}
+
+impl<T> Channel<T> {
+    fn push(&mut self, message: T) {
+        self.queue.push_back(message);
+        self.wake_all();
+    }
+
+    fn wake_all(&mut self) {
+        std::mem::take(&mut self.waits).into_values().for_each(Waker::wake);
+    }
+}
+
+/// The updates of one name.
+struct Updates {
+    check: UpdateCheck,
+    /// Their ids, and what they were called with.
+    channel: Channel<(String, Payloads)>,
 }
 
 /// A future that was just built.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ticket {
-    pub(crate) seq: u64,
+    pub(crate) seq: Seq,
     /// Built in a shielded scope: the cancellation of the workflow does not concern it.
     pub(crate) shielded: bool,
     /// Built after the cancellation, outside a shielded scope: nothing was asked for.
@@ -146,7 +251,8 @@ pub(crate) enum Recorded {
 }
 
 impl RunState {
-    pub(crate) fn new(info: Info, seed: &str) -> Rc<Self> {
+    pub(crate) fn new(info: Info, kept: ContinueAsNew) -> Rc<Self> {
+        let (random, child_ids) = generators(&info.run_id);
         let inner = Inner {
             now: UNIX_EPOCH,
             replaying: false,
@@ -155,39 +261,50 @@ impl RunState {
             history_length: 0,
             history_size_bytes: 0,
             suggest_continue_as_new: false,
-            next_seq: 1,
+            counters: Counters::default(),
             next_wait: 1,
             commands: Vec::new(),
             given_up: BTreeSet::new(),
             slots: BTreeMap::new(),
-            activities: BTreeMap::new(),
+            begun: BTreeMap::new(),
             channels: BTreeMap::new(),
+            upcoming: BTreeMap::new(),
+            updates: BTreeMap::new(),
+            unread_bytes: 0,
             cancel_waits: BTreeMap::new(),
             patches: BTreeMap::new(),
             ahead: Ahead::default(),
             divergence: None,
             next_run: None,
+            kept,
             published: None,
             queries: BTreeMap::new(),
-            random: Random::from_text(seed),
-            last_call: "none".into(),
+            random,
+            child_ids,
+            last_call: LastCall::new("none", None),
         };
         Rc::new(Self { info, shields: Cell::new(0), inner: RefCell::new(inner) })
     }
 }
 
 impl Inner {
-    fn take_seq(&mut self) -> u64 {
-        let seq = self.next_seq;
-        self.next_seq += 1;
-        seq
+    fn take_message(&mut self, name: &str) -> Option<Payloads> {
+        let input = self.channels.get_mut(name)?.queue.pop_front()?;
+        self.unread_bytes -= weight(&input);
+        Some(input)
     }
 
-    fn add_slot(&mut self, seq: u64, what: String, phase: Phase) {
-        self.slots.insert(seq, Slot { what, phase, abandoned: false, waker: None });
+    /// Adds a command, behind the cancellations of all that the code has dropped before.
+    fn push(&mut self, command: Command) {
+        self.settle_given_up();
+        self.commands.push(command);
     }
 
-    fn abandon(&mut self, seq: u64) {
+    fn add_slot(&mut self, seq: Seq, what: String, phase: Phase) {
+        self.slots.insert(seq, Slot { what, phase, abandoned: false, stopping: false, waker: None });
+    }
+
+    fn abandon(&mut self, seq: Seq) {
         let Some(slot) = self.slots.get_mut(&seq) else { return };
         match slot.phase {
             Phase::Queued => {
@@ -197,9 +314,11 @@ impl Inner {
             Phase::Issued { .. } => {
                 slot.abandoned = true;
                 slot.waker = None;
-                self.given_up.insert(seq);
+                if !std::mem::replace(&mut slot.stopping, true) {
+                    self.given_up.insert(seq);
+                }
             }
-            Phase::LocalWaiting(_) | Phase::LocalRunning { .. } | Phase::Done(_) => {
+            Phase::LocalWaiting(_) | Phase::LocalRunning(_) | Phase::Done(_) => {
                 self.slots.remove(&seq);
             }
         }

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::workflowservice::v1::{
     PollActivityTaskQueueResponse, RespondActivityTaskCanceledRequest, RespondActivityTaskCompletedRequest,
     RespondActivityTaskFailedRequest,
 };
 use tokio::sync::OwnedSemaphorePermit;
+use tracing::Instrument as _;
 
 use super::heartbeat;
 use super::shared::Shared;
-use crate::activity::{Acx, Beats, Outcome, Stop, Task};
+use crate::activity::{Acx, Beats, Outcome, Task};
 use crate::client::{Plan, rpc};
 use crate::failure;
 use crate::time::{from_wire, timestamp_to_system};
@@ -25,33 +27,51 @@ pub(super) async fn handle(
     polled: PollActivityTaskQueueResponse,
     slot: OwnedSemaphorePermit,
 ) {
-    let task = to_task(&polled);
-    let outcome = run(&shared, &polled, task).await;
-    if let Some(outcome) = outcome {
-        report(&shared, &polled, outcome).await;
+    let beats = Beats::new();
+    if let Some(outcome) = run(&shared, &polled, &beats).await {
+        let details = beats.details.borrow().clone();
+        report(&shared, &polled, outcome, details).await;
     }
     drop(slot);
 }
 
 /// Runs one attempt. `None` if nobody wants to know any more.
-async fn run(shared: &Arc<Shared>, polled: &PollActivityTaskQueueResponse, task: Task) -> Option<Outcome> {
-    let Some(definition) = shared.activities.get(task.name.as_str()) else {
+async fn run(
+    shared: &Arc<Shared>,
+    polled: &PollActivityTaskQueueResponse,
+    beats: &Arc<Beats>,
+) -> Option<Outcome> {
+    let task = to_task(polled);
+    let Some(definition) = shared.registry.find_activity(&task.name) else {
         let message = format!("no activity named {:?} is registered with this worker", task.name);
+        shared.trouble(&message);
         return Some(Outcome::Failed(Box::new(failure::plain(message, "UnknownActivity", true))));
     };
-    let definition = Arc::clone(definition);
-    let beats = Beats::new();
     let timeout = task.start_to_close;
     let reporter = heartbeat::Reporter {
         shared: Arc::clone(shared),
-        beats: Arc::clone(&beats),
+        beats: Arc::clone(beats),
         task_token: polled.task_token.clone(),
         heartbeat_timeout: task.heartbeat_timeout,
     };
-    let acx = Acx::new(task, Arc::clone(&beats), Arc::clone(&shared.deps));
-    let input = polled.input.clone();
+    let acx = Acx::new(task, Arc::clone(beats), shared.registry.deps());
+    let (client, input) = (shared.client.clone(), polled.input.clone());
     // A task of its own, so that a panic ends the attempt and not the worker.
-    let mut running = tokio::spawn(async move { (definition.run)(acx, input.as_ref()).await });
+    let span = tracing::info_span!(
+        "activity",
+        activity = polled.activity_id,
+        name = acx.name(),
+        workflow = acx.workflow_id(),
+        run = acx.run_id(),
+        attempt = acx.attempt()
+    );
+    let mut running = tokio::spawn(
+        async move {
+            let attempt = (definition.run)(acx.clone(), input.as_ref());
+            client.pool.interceptors.activity(&acx, attempt).await
+        }
+        .instrument(span),
+    );
     let aborts = Abort(running.abort_handle());
     let reports = tokio::spawn(reporter.run());
     let reports = Abort(reports.abort_handle());
@@ -68,13 +88,10 @@ async fn run(shared: &Arc<Shared>, polled: &PollActivityTaskQueueResponse, task:
         }),
         // The server has given this attempt up, or will have by the time a report could come.
         () = expires(timeout) => None,
+        () = beats.are_left_open() => None,
     };
     drop((aborts, reports));
-    match outcome {
-        // The activity noticed that the server does not want it any more; a report would be refused.
-        Some(_) if *beats.stop.borrow() == Stop::Gone && !shared.is_stopping() => None,
-        outcome => outcome,
-    }
+    outcome
 }
 
 async fn expires(timeout: Option<Duration>) {
@@ -84,7 +101,13 @@ async fn expires(timeout: Option<Duration>) {
     }
 }
 
-async fn report(shared: &Shared, polled: &PollActivityTaskQueueResponse, outcome: Outcome) {
+/// A failure carries the `details` of the last heartbeat, which may not have been sent yet.
+async fn report(
+    shared: &Shared,
+    polled: &PollActivityTaskQueueResponse,
+    outcome: Outcome,
+    details: Option<Payloads>,
+) {
     let namespace = shared.client.namespace().to_owned();
     let identity = shared.client.pool.identity.clone();
     let task_token = polled.task_token.clone();
@@ -105,6 +128,7 @@ async fn report(shared: &Shared, polled: &PollActivityTaskQueueResponse, outcome
             let request = RespondActivityTaskFailedRequest {
                 task_token,
                 failure: Some(*failure),
+                last_heartbeat_details: details,
                 identity,
                 namespace,
                 ..Default::default()
@@ -121,7 +145,7 @@ async fn report(shared: &Shared, polled: &PollActivityTaskQueueResponse, outcome
         if error.is_too_large() {
             let message = format!("the outcome of the activity is too large to report: {error}");
             let failure = Box::new(failure::plain(message, "TooLarge", false));
-            Box::pin(report(shared, polled, Outcome::Failed(failure))).await;
+            Box::pin(report(shared, polled, Outcome::Failed(failure), None)).await;
             return;
         }
         tracing::debug!(activity = polled.activity_id, %error, "the report of an activity was not accepted");
@@ -141,6 +165,8 @@ fn to_task(polled: &PollActivityTaskQueueResponse) -> Task {
         start_to_close: from_wire(polled.start_to_close_timeout.as_ref())
             .filter(|timeout| !timeout.is_zero()),
         last_details: polled.heartbeat_details.clone(),
+        header: polled.header.clone().unwrap_or_default().fields,
+        token: polled.task_token.clone(),
     }
 }
 

@@ -4,6 +4,7 @@
 //! sent at once, then the latest details at most once in a while that fits the timeout. The server's
 //! answer is how an activity learns that it was cancelled.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,22 +29,25 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
-    /// Runs until it is dropped, or there is nothing more to learn.
+    /// Runs until it is dropped. An activity that is told to stop may need time for that, and beats meanwhile.
     pub(super) async fn run(self) {
+        let shutdown = async {
+            self.shared.reached(Phase::Cancelling).await;
+            self.beats.set_stop(Stop::Gone);
+        };
+        tokio::join!(self.report(), shutdown);
+    }
+
+    /// Sends heartbeats while the server knows the attempt.
+    async fn report(&self) {
         let interval = self.heartbeat_timeout.map_or(INTERVAL_MAX, |timeout| timeout.mul_f64(INTERVAL_PART));
         let interval = interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
         let mut details = self.beats.details.subscribe();
-        loop {
-            let changed = tokio::select! {
-                changed = details.changed() => changed,
-                () = self.shared.reached(Phase::Cancelling) => {
-                    self.beats.set_stop(Stop::Gone);
-                    return;
-                }
-            };
-            if changed.is_err() {
-                return;
-            }
+        // The activity may have been quicker than this task.
+        if details.borrow().is_some() {
+            details.mark_changed();
+        }
+        while details.changed().await.is_ok() {
             let latest = details.borrow_and_update().clone();
             if self.send(latest, interval).await.is_break() {
                 return;
@@ -52,7 +56,7 @@ impl Reporter {
         }
     }
 
-    async fn send(&self, details: Option<Payloads>, interval: Duration) -> std::ops::ControlFlow<()> {
+    async fn send(&self, details: Option<Payloads>, interval: Duration) -> ControlFlow<()> {
         let request = RecordActivityTaskHeartbeatRequest {
             task_token: self.task_token.clone(),
             details,
@@ -62,24 +66,18 @@ impl Reporter {
         };
         let plan = Plan::slow(interval.max(Duration::from_secs(1)), interval.max(Duration::from_secs(5)));
         match rpc!(self.shared.client.pool, plan, record_activity_task_heartbeat, request) {
-            Ok(response) if response.cancel_requested => {
-                self.beats.set_stop(Stop::Requested);
-                std::ops::ControlFlow::Break(())
-            }
+            Ok(response) if response.cancel_requested => self.beats.set_stop(Stop::Requested),
             // Paused or reset: this attempt is to end, and another one to follow.
             Ok(response) if response.activity_paused || response.activity_reset => {
                 self.beats.set_stop(Stop::Gone);
-                std::ops::ControlFlow::Break(())
             }
-            Ok(_) => std::ops::ControlFlow::Continue(()),
+            Ok(_) => {}
             Err(error) if error.code() == Some(Code::NotFound) => {
                 self.beats.set_stop(Stop::Gone);
-                std::ops::ControlFlow::Break(())
+                return ControlFlow::Break(());
             }
-            Err(error) => {
-                tracing::debug!(%error, "a heartbeat was not accepted");
-                std::ops::ControlFlow::Continue(())
-            }
+            Err(error) => tracing::debug!(%error, "a heartbeat was not accepted"),
         }
+        ControlFlow::Continue(())
     }
 }

@@ -1,7 +1,7 @@
 //! Local activities: run by the worker that runs the workflow, within its workflow task.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use everlog_proto::api::common::v1::WorkflowExecution;
 use everlog_proto::api::failure::v1::Failure;
@@ -45,6 +45,10 @@ impl Locals {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
     pub(super) fn clear(&mut self) {
         self.running.abort_all();
         self.running = JoinSet::new();
@@ -54,9 +58,10 @@ impl Locals {
 /// Runs a local activity, with all its attempts.
 async fn run(shared: Arc<Shared>, execution: WorkflowExecution, task: LocalTask) -> LocalDone {
     let retry = task.options.retry.clone().unwrap_or_default();
-    let mut attempt = 1;
+    let (began, mut attempt) = (Instant::now(), 1);
+    let left = || task.options.schedule_to_close.map(|all| all.saturating_sub(began.elapsed()));
     loop {
-        let failed = match attempt_once(&shared, &execution, &task, attempt).await {
+        let failed = match attempt_once(&shared, &execution, &task, attempt, left()).await {
             Outcome::Completed(result) => {
                 return LocalDone { seq: task.seq, attempt, result: Ok(Some(result)) };
             }
@@ -64,7 +69,9 @@ async fn run(shared: Arc<Shared>, execution: WorkflowExecution, task: LocalTask)
             Outcome::Cancelled => Box::new(failure::cancelled(None)),
         };
         let delay = match retryable_kind(&failed) {
-            Some(kind) => retry.next_delay(attempt, kind),
+            Some(kind) => {
+                retry.next_delay(attempt, kind).filter(|delay| left().is_none_or(|left| *delay < left))
+            }
             None => None,
         };
         let Some(delay) = delay else { return LocalDone { seq: task.seq, attempt, result: Err(failed) } };
@@ -78,16 +85,17 @@ async fn attempt_once(
     execution: &WorkflowExecution,
     task: &LocalTask,
     attempt: u32,
+    left: Option<Duration>,
 ) -> Outcome {
-    let Some(definition) = shared.activities.get(task.name.as_str()) else {
-        let message = format!("no activity named {:?} is registered with this worker", task.name);
+    let Some(definition) = shared.registry.find_activity(&task.call.name) else {
+        let message = format!("no activity named {:?} is registered with this worker", task.call.name);
         return Outcome::Failed(Box::new(failure::plain(message, "UnknownActivity", true)));
     };
-    let timeout = task.options.start_to_close.or(task.options.schedule_to_close);
+    let timeout = task.options.start_to_close.into_iter().chain(left).min();
     let timeout = timeout.unwrap_or(ATTEMPT_TIMEOUT_DEFAULT);
     let beats = Beats::new();
     let context = Task {
-        name: task.name.clone(),
+        name: task.call.name.clone(),
         activity_id: task.seq.to_string(),
         workflow_id: execution.workflow_id.clone(),
         run_id: execution.run_id.clone(),
@@ -96,11 +104,24 @@ async fn attempt_once(
         heartbeat_timeout: None,
         start_to_close: Some(timeout),
         last_details: None,
+        header: task.call.header.clone().unwrap_or_default().fields,
+        token: Vec::new(),
     };
-    let acx = Acx::new(context, Arc::clone(&beats), Arc::clone(&shared.deps));
-    let (definition, input) = (Arc::clone(definition), task.input.clone());
+    let acx = Acx::new(context, Arc::clone(&beats), shared.registry.deps());
+    let (definition, input) = (definition, task.call.input.clone());
     let mut running = JoinSet::new();
-    running.spawn(async move { (definition.run)(acx, Some(&input)).await });
+    let left_open = Arc::clone(&beats);
+    let client = shared.client.clone();
+    running.spawn(async move {
+        let attempt = (definition.run)(acx.clone(), Some(&input));
+        tokio::select! {
+            outcome = client.pool.interceptors.activity(&acx, attempt) => outcome,
+            () = left_open.are_left_open() => {
+                let message = "a local activity cannot be completed from outside; call it with cx.call";
+                Outcome::Failed(Box::new(failure::plain(message, "LeftOpen", false)))
+            }
+        }
+    });
     match tokio::time::timeout(timeout, running.join_next()).await {
         Ok(Some(Ok(outcome))) => outcome,
         Ok(Some(Err(error))) => {
@@ -112,7 +133,7 @@ async fn attempt_once(
         }
         Ok(None) | Err(_) => {
             beats.set_stop(Stop::Gone);
-            Outcome::Failed(Box::new(failure::timed_out()))
+            Outcome::Failed(Box::new(failure::timed_out("the local activity took too long")))
         }
     }
 }

@@ -8,16 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_proto::api::enums::v1::TaskQueueKind;
-use everlog_proto::api::taskqueue::v1::TaskQueue;
+use everlog_proto::api::taskqueue::v1::{PollerScalingDecision, TaskQueue};
 use everlog_proto::api::workflowservice::v1::{
-    PollActivityTaskQueueRequest, PollActivityTaskQueueResponse, PollWorkflowTaskQueueRequest,
-    PollWorkflowTaskQueueResponse,
+    PollActivityTaskQueueRequest, PollActivityTaskQueueResponse, PollNexusTaskQueueRequest,
+    PollNexusTaskQueueResponse, PollWorkflowTaskQueueRequest, PollWorkflowTaskQueueResponse,
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use prost::Name;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Request, Response, Status};
 
-use super::shared::{Phase, Shared};
-use super::{activities as activity_tasks, workflows as workflow_tasks};
+use super::scaling::Scaling;
+use super::shared::{Phase, Shared, Slots};
+use super::{
+    Version, activities as activity_tasks, operations as operation_tasks, workflows as workflow_tasks,
+};
 use crate::client::Route;
 use crate::replay::command::to_queue;
 use crate::retry::Backoff;
@@ -31,7 +35,7 @@ const REFUSED_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a stopping worker lets the cluster end its polls, so that no task is lost on the way.
 const LAST_POLL_MAX: Duration = Duration::from_secs(2);
 
-pub(super) async fn workflows(shared: Arc<Shared>, at: usize, sticky: bool) {
+pub(super) async fn workflows(shared: Arc<Shared>, scaling: Arc<Scaling>, at: usize, sticky: bool) {
     let task_queue = match shared.sticky_queue.clone().filter(|_| sticky) {
         Some(name) => {
             TaskQueue { name, kind: TaskQueueKind::Sticky as i32, normal_name: shared.queue.clone() }
@@ -43,65 +47,99 @@ pub(super) async fn workflows(shared: Arc<Shared>, at: usize, sticky: bool) {
         task_queue: Some(task_queue),
         identity: shared.client.pool.identity.clone(),
         worker_instance_key: shared.instance.clone(),
+        deployment_options: shared.version.as_ref().map(Version::to_wire),
         ..Default::default()
     };
-    let slots = Arc::clone(&shared.workflow_slots);
     let (asking, running) = (Arc::clone(&shared), Arc::clone(&shared));
     run(
         &shared,
-        slots,
+        &shared.workflow_slots,
+        &scaling,
         at,
         |route| {
             let mut stub = asking.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_workflow_task_queue(request).await }
         },
-        |task: &PollWorkflowTaskQueueResponse| task.task_token.is_empty(),
+        |task: &PollWorkflowTaskQueueResponse| (task.task_token.is_empty(), task.poller_scaling_decision),
         |task, slot| running.spawn(workflow_tasks::handle(Arc::clone(&running), task, slot)),
     )
     .await;
 }
 
-pub(super) async fn activities(shared: Arc<Shared>, at: usize) {
+pub(super) async fn activities(shared: Arc<Shared>, scaling: Arc<Scaling>, at: usize) {
     let request = PollActivityTaskQueueRequest {
         namespace: shared.client.namespace().to_owned(),
         task_queue: Some(to_queue(shared.queue.clone())),
         identity: shared.client.pool.identity.clone(),
         worker_instance_key: shared.instance.clone(),
+        deployment_options: shared.version.as_ref().map(Version::to_wire),
         ..Default::default()
     };
-    let slots = Arc::clone(&shared.activity_slots);
     let (asking, running) = (Arc::clone(&shared), Arc::clone(&shared));
     run(
         &shared,
-        slots,
+        &shared.activity_slots,
+        &scaling,
         at,
         |route| {
             let mut stub = asking.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_activity_task_queue(request).await }
         },
-        |task: &PollActivityTaskQueueResponse| task.task_token.is_empty(),
+        |task: &PollActivityTaskQueueResponse| (task.task_token.is_empty(), task.poller_scaling_decision),
         |task, slot| running.spawn(activity_tasks::handle(Arc::clone(&running), task, slot)),
+    )
+    .await;
+}
+
+pub(super) async fn operations(shared: Arc<Shared>, scaling: Arc<Scaling>, at: usize) {
+    let request = PollNexusTaskQueueRequest {
+        namespace: shared.client.namespace().to_owned(),
+        task_queue: Some(to_queue(shared.queue.clone())),
+        identity: shared.client.pool.identity.clone(),
+        worker_instance_key: shared.instance.clone(),
+        deployment_options: shared.version.as_ref().map(Version::to_wire),
+        ..Default::default()
+    };
+    let (asking, running) = (Arc::clone(&shared), Arc::clone(&shared));
+    run(
+        &shared,
+        &shared.operation_slots,
+        &scaling,
+        at,
+        |route| {
+            let mut stub = asking.client.pool.stub(route);
+            let request = with_timeout(request.clone());
+            async move { stub.poll_nexus_task_queue(request).await }
+        },
+        |task: &PollNexusTaskQueueResponse| (task.task_token.is_empty(), task.poller_scaling_decision),
+        |task, slot| running.spawn(operation_tasks::handle(Arc::clone(&running), task, slot)),
     )
     .await;
 }
 
 async fn run<Task, Asked>(
     shared: &Shared,
-    slots: Arc<Semaphore>,
+    slots: &Slots,
+    scaling: &Scaling,
     at: usize,
     ask: impl Fn(&Route) -> Asked,
-    is_empty: impl Fn(&Task) -> bool,
+    is_empty_and_advice: impl Fn(&Task) -> (bool, Option<PollerScalingDecision>),
     begin: impl Fn(Task, OwnedSemaphorePermit),
 ) where
+    Task: prost::Message + Name + Default,
     Asked: Future<Output = Result<Response<Task>, Status>>,
 {
     let route = Route::new(at);
     let mut trouble: Option<Backoff> = None;
     while !shared.is_stopping() {
+        let turn = async {
+            scaling.wants(at).await;
+            Arc::clone(&slots.free).acquire_owned().await
+        };
         let slot = tokio::select! {
-            slot = Arc::clone(&slots).acquire_owned() => slot,
+            slot = turn => slot,
             () = shared.reached(Phase::Stopping) => return,
         };
         let Ok(slot) = slot else { return };
@@ -114,9 +152,22 @@ async fn run<Task, Asked>(
                 if trouble.take().is_some() {
                     tracing::info!(queue = shared.queue, "the cluster answers again");
                 }
-                let task = task.into_inner();
-                if !is_empty(&task) {
-                    begin(task, slot);
+                let mut task = task.into_inner();
+                let (is_empty, advice) = is_empty_and_advice(&task);
+                scaling.advise(
+                    advice.map_or(-i32::from(is_empty), |advice| advice.poll_request_delta_suggestion),
+                );
+                match shared.client.pool.codecs.decode(&mut task) {
+                    Ok(()) if is_empty => {}
+                    Ok(()) => begin(task, slot),
+                    // The cluster will offer it again, to a worker that has the key.
+                    Err(error) => {
+                        tracing::error!(queue = shared.queue, %error, "cannot read a task");
+                        shared.trouble(&format!(
+                            "a task of the queue {:?} cannot be read: {error}",
+                            shared.queue
+                        ));
+                    }
                 }
                 continue;
             }
@@ -126,6 +177,9 @@ async fn run<Task, Asked>(
         drop(slot);
         if shared.is_stopping() {
             return;
+        }
+        if status.code() == Code::ResourceExhausted {
+            scaling.halve();
         }
         route.turn();
         let backoff = trouble.get_or_insert_with(|| {

@@ -1,6 +1,5 @@
 //! What the tasks of one worker share.
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +7,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 use super::lane::Lanes;
-use crate::activity::{self, Deps};
+use super::registry::Registry;
+use super::{OnTrouble, Version};
 use crate::client::Client;
 
 /// How far a worker is on its way out.
@@ -35,13 +35,31 @@ pub(super) struct Shared {
     /// The cluster answers the polls of a worker that stops, so that no task is lost on the way.
     pub(super) ends_polls: bool,
     pub(super) lanes: Lanes,
-    pub(super) activities: HashMap<&'static str, Arc<activity::Definition>>,
-    pub(super) deps: Arc<Deps>,
-    pub(super) workflow_slots: Arc<Semaphore>,
-    pub(super) activity_slots: Arc<Semaphore>,
-    /// How many slots there are of either kind.
-    pub(super) slots: (usize, usize),
+    pub(super) registry: Registry,
+    pub(super) version: Option<Version>,
+    pub(super) workflow_slots: Slots,
+    pub(super) activity_slots: Slots,
+    pub(super) operation_slots: Slots,
     pub(super) phase: watch::Sender<Phase>,
+    pub(super) on_trouble: Option<OnTrouble>,
+}
+
+/// The tasks of one kind that may run at the same time.
+pub(super) struct Slots {
+    pub(super) free: Arc<Semaphore>,
+    pub(super) count: usize,
+}
+
+impl Slots {
+    pub(super) fn new(count: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(count)), count }
+    }
+
+    /// Returns when no task runs.
+    pub(super) async fn are_free(&self) {
+        // Nobody closes the semaphore.
+        let _ = self.free.acquire_many(u32::try_from(self.count).unwrap_or(u32::MAX)).await;
+    }
 }
 
 /// Takes a worker's tasks along when the future that runs the worker is dropped.
@@ -54,6 +72,14 @@ impl Drop for EndWithMe {
 }
 
 impl Shared {
+    /// Tells whoever wants to know.
+    pub(super) fn trouble(&self, what: &str) {
+        match &self.on_trouble {
+            Some(hear) => hear(what),
+            None => crate::print_if_unheard(what),
+        }
+    }
+
     pub(super) fn is_stopping(&self) -> bool {
         *self.phase.borrow() >= Phase::Stopping
     }

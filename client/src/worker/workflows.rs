@@ -8,6 +8,7 @@ use everlog_proto::api::command::v1::Command as WireCommand;
 use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
 use everlog_proto::api::enums::v1::{QueryResultType, TaskQueueKind, WorkflowTaskFailedCause};
 use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_proto::api::protocol::v1::Message;
 use everlog_proto::api::query::v1::WorkflowQueryResult;
 use everlog_proto::api::sdk::v1::WorkflowTaskCompletedMetadata;
 use everlog_proto::api::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
@@ -18,16 +19,18 @@ use everlog_proto::api::workflowservice::v1::{
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::activities;
-use super::lane::{Done, Reply, WorkflowJob};
+use super::lane::{Done, Handler, Reply, WorkflowJob};
 use super::locals::Locals;
 use super::shared::Shared;
+use super::{Version, activities};
 use crate::client::{Plan, rpc};
 use crate::error::ClientError;
 use crate::failure;
+use crate::interceptor::WorkflowTask;
 use crate::replay::TaskError;
 use crate::replay::command::Command;
 use crate::replay::run::Identity;
+use crate::replay::update::Update;
 use crate::time::to_wire;
 use crate::{SDK_NAME, SDK_VERSION};
 
@@ -46,22 +49,29 @@ pub(super) async fn handle(
     slot: OwnedSemaphorePermit,
 ) {
     let mut locals = Locals::new(&shared);
+    let handler = Handler::new();
+    let run_id = task.workflow_execution.as_ref().map(|run| run.run_id.clone()).unwrap_or_default();
     let mut next = Some(task);
     while let Some(task) = next.take() {
-        next = handle_one(&shared, &mut locals, task).await;
+        next = handle_one(&shared, handler, &mut locals, task).await;
+    }
+    if !locals.is_empty() {
+        // They end here, and the run would wait for them for ever.
+        shared.lanes.evict(&run_id, handler);
     }
     drop(slot);
 }
 
 async fn handle_one(
     shared: &Arc<Shared>,
+    handler: Handler,
     locals: &mut Locals,
     mut task: PollWorkflowTaskQueueResponse,
 ) -> Option<PollWorkflowTaskQueueResponse> {
     let received = Instant::now();
     let execution = task.workflow_execution.take().unwrap_or_default();
     let run_id = execution.run_id.clone();
-    let job = match to_job(shared, &execution, &mut task).await {
+    let job = match to_job(shared, handler, &execution, &mut task, received.into_std()).await {
         Ok(job) => job,
         Err(error) => {
             // The cluster will offer the task again.
@@ -86,26 +96,39 @@ async fn handle_one(
                 locals.begin(&execution, tasks);
                 let heartbeat = received + task_timeout.mul_f64(HEARTBEAT_PART);
                 tokio::select! {
-                    done = locals.next() => shared.lanes.local_done(&run_id, done).await,
-                    () = tokio::time::sleep_until(heartbeat) => shared.lanes.flush(&run_id).await,
+                    done = locals.next() => shared.lanes.local_done(&run_id, handler, done).await,
+                    () = tokio::time::sleep_until(heartbeat) => shared.lanes.flush(&run_id, handler).await,
                 }
             }
             Reply::Done(done) => {
                 if !done.heartbeat {
                     locals.clear();
                 }
-                return complete(shared, &task, &execution, done).await;
+                ended(shared, &task, &execution, received, None);
+                return complete(shared, handler, &task, &execution, done).await;
             }
+            Reply::Late => {
+                tracing::warn!(
+                    workflow = execution.workflow_id,
+                    "a replay took longer than a workflow task may"
+                );
+                return None;
+            }
+            // The cluster will offer the task again.
+            Reply::Gone => return None,
             Reply::Answer(answer) => {
                 answer_query(shared, &task, answer).await;
                 return None;
             }
             Reply::Failed(error) => {
                 locals.clear();
-                shared.lanes.evict(&run_id);
+                shared.lanes.evict(&run_id, handler);
                 if task.query.is_some() {
+                    shared
+                        .trouble(&format!("workflow {:?} cannot be queried: {error}", execution.workflow_id));
                     answer_query(shared, &task, Err(error.to_string())).await;
                 } else {
+                    ended(shared, &task, &execution, received, Some(&error));
                     fail(shared, &task, &execution, &error).await;
                 }
                 return None;
@@ -114,10 +137,29 @@ async fn handle_one(
     }
 }
 
+/// Tells whoever wants to know.
+fn ended(
+    shared: &Shared,
+    task: &PollWorkflowTaskQueueResponse,
+    execution: &WorkflowExecution,
+    received: Instant,
+    error: Option<&TaskError>,
+) {
+    shared.client.pool.interceptors.workflow_task(&WorkflowTask {
+        workflow_id: &execution.workflow_id,
+        run_id: &execution.run_id,
+        workflow_type: task.workflow_type.as_ref().map_or("", |kind| &kind.name),
+        took: received.elapsed(),
+        error: error.map(ToString::to_string).as_deref(),
+    });
+}
+
 async fn to_job(
     shared: &Shared,
+    handler: Handler,
     execution: &WorkflowExecution,
     task: &mut PollWorkflowTaskQueueResponse,
+    received: std::time::Instant,
 ) -> Result<WorkflowJob, ClientError> {
     let mut events = task.history.take().unwrap_or_default().events;
     if !task.next_page_token.is_empty() {
@@ -127,15 +169,18 @@ async fn to_job(
     let only_query = task.query.clone();
     let started_id = if only_query.is_some() { 0 } else { task.started_event_id };
     Ok(WorkflowJob {
+        handler,
         identity: Identity {
             namespace: shared.client.namespace().to_owned(),
             workflow_id: execution.workflow_id.clone(),
             run_id: execution.run_id.clone(),
         },
+        received,
         events: until(events, started_id),
         previous_started_id: task.previous_started_event_id,
         started_id,
         queries: std::mem::take(&mut task.queries).into_iter().collect(),
+        updates: std::mem::take(&mut task.messages).into_iter().map(Update::from_message).collect(),
         only_query,
     })
 }
@@ -172,15 +217,17 @@ async fn read_history(
 
 async fn complete(
     shared: &Arc<Shared>,
+    handler: Handler,
     task: &PollWorkflowTaskQueueResponse,
     execution: &WorkflowExecution,
     done: Done,
 ) -> Option<PollWorkflowTaskQueueResponse> {
     let stays = !done.closed && !shared.is_stopping();
-    let (commands, mut eager_slots) = match to_wire_commands(shared, done.commands) {
+    let mut messages = done.refusals;
+    let (commands, mut eager_slots) = match to_wire_commands(shared, done.commands, &mut messages) {
         Ok(commands) => commands,
         Err(error) => {
-            shared.lanes.evict(&execution.run_id);
+            shared.lanes.evict(&execution.run_id, handler);
             fail(shared, task, execution, &error).await;
             return None;
         }
@@ -188,11 +235,12 @@ async fn complete(
     let request = RespondWorkflowTaskCompletedRequest {
         task_token: task.task_token.clone(),
         commands,
+        messages,
         identity: shared.client.pool.identity.clone(),
         sticky_attributes: shared.sticky_queue.clone().filter(|_| stays).map(|name| to_sticky(shared, name)),
         return_new_workflow_task: !shared.is_stopping() || done.heartbeat,
         force_create_new_workflow_task: done.heartbeat,
-        query_results: to_results(done.answers),
+        query_results: to_results(shared, done.answers),
         namespace: shared.client.namespace().to_owned(),
         resource_id: format!("workflow:{}", execution.workflow_id),
         sdk_metadata: done.first_of_sdk.then(|| WorkflowTaskCompletedMetadata {
@@ -201,6 +249,8 @@ async fn complete(
             ..Default::default()
         }),
         worker_instance_key: shared.instance.clone(),
+        deployment_options: shared.version.as_ref().map(Version::to_wire),
+        versioning_behavior: shared.version.as_ref().map_or(0, |version| version.behavior() as i32),
         ..Default::default()
     };
     let plan = Plan::slow(REPORT_ATTEMPT, REPORT_TOTAL);
@@ -215,7 +265,7 @@ async fn complete(
         }
         Err(error) => {
             // The run has produced commands that the history will not show; a replay puts it right.
-            shared.lanes.evict(&execution.run_id);
+            shared.lanes.evict(&execution.run_id, handler);
             if error.is_too_large() {
                 fail(shared, task, execution, &TaskError::TooLarge(error.to_string())).await;
             }
@@ -229,6 +279,7 @@ async fn complete(
 fn to_wire_commands(
     shared: &Shared,
     commands: Vec<Command>,
+    messages: &mut Vec<Message>,
 ) -> Result<(Vec<WireCommand>, Vec<OwnedSemaphorePermit>), TaskError> {
     let mut slots = Vec::new();
     let mut wire = Vec::with_capacity(commands.len());
@@ -238,13 +289,13 @@ fn to_wire_commands(
             && slots.len() < EAGER_ACTIVITIES_MAX
             && !shared.is_stopping()
             && schedule.own_queue == shared.queue
-            && shared.activities.contains_key(schedule.name.as_str())
-            && let Ok(slot) = Arc::clone(&shared.activity_slots).try_acquire_owned()
+            && shared.registry.find_activity(&schedule.name).is_some()
+            && let Ok(slot) = Arc::clone(&shared.activity_slots.free).try_acquire_owned()
         {
             slots.push(slot);
             eager = true;
         }
-        wire.push(command.into_wire(eager)?);
+        wire.push(command.into_wire(eager, messages)?);
     }
     Ok((wire, slots))
 }
@@ -260,8 +311,11 @@ fn to_sticky(shared: &Shared, name: String) -> StickyExecutionAttributes {
     }
 }
 
-fn to_results(answers: Vec<(String, Result<Payloads, String>)>) -> HashMap<String, WorkflowQueryResult> {
-    let to_result = |answer| match answer {
+fn to_results(
+    shared: &Shared,
+    answers: Vec<(String, Result<Payloads, String>)>,
+) -> HashMap<String, WorkflowQueryResult> {
+    let to_result = |answer: Result<Payloads, String>| match answer {
         Ok(answer) => WorkflowQueryResult {
             result_type: QueryResultType::Answered as i32,
             answer: Some(answer),
@@ -270,7 +324,7 @@ fn to_results(answers: Vec<(String, Result<Payloads, String>)>) -> HashMap<Strin
         Err(error_message) => WorkflowQueryResult {
             result_type: QueryResultType::Failed as i32,
             failure: Some(failure::plain(&error_message, "QueryFailed", false)),
-            error_message,
+            error_message: shared.client.pool.codecs.in_clear(&error_message),
             ..Default::default()
         },
     };
@@ -295,7 +349,7 @@ async fn answer_query(
         Err(message) => {
             request.completed_type = QueryResultType::Failed as i32;
             request.failure = Some(failure::plain(&message, "QueryFailed", false));
-            request.error_message = message;
+            request.error_message = shared.client.pool.codecs.in_clear(&message);
         }
     }
     if let Err(error) = rpc!(shared.client.pool, Plan::quick(), respond_query_task_completed, request) {
@@ -312,6 +366,8 @@ async fn fail(
     error: &TaskError,
 ) {
     let workflow = &execution.workflow_id;
+    let what = format!("a task of workflow {workflow:?} failed and will be tried again: {error}");
+    shared.trouble(&what);
     if task.attempt > 1 {
         tracing::warn!(workflow, attempt = task.attempt, %error, "a workflow task failed again");
         return;

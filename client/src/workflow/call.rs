@@ -1,9 +1,7 @@
 //! A call to an activity.
 
 use std::future::Future;
-use std::marker::PhantomData;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,23 +9,21 @@ use everlog_proto::api::common::v1::Payloads;
 use serde::de::DeserializeOwned;
 
 use super::Cx;
+use super::awaited::Awaited;
 use crate::activity::ActivityOptions;
-use crate::codec::{self, CodecError};
-use crate::error::{AppError, CallError, Error, RemoteError};
-use crate::failure;
-use crate::replay::command::{Command, ScheduleActivity};
-use crate::replay::state::{Resolution, RunState, Ticket};
+use crate::codec::CodecError;
+use crate::error::{AppError, CallError, Error};
+use crate::priority::{set_fairness, set_priority};
+use crate::replay::command::{CallSite, Command, ScheduleActivity};
+use crate::replay::seq::Series;
 use crate::retry::Retry;
 
 /// An activity that is scheduled. Dropping it before it is finished asks the activity to stop.
+///
+/// If the workflow is cancelled, so is the call. One that has a heartbeat timeout waits until the activity has stopped,
+/// so that nothing is cleaned up while it still works.
 #[must_use = "an activity whose call is dropped is cancelled; `.await` it, or `.detach()` it"]
-pub struct Call<Out, E = Error> {
-    state: Rc<RunState>,
-    /// None if the input could not be encoded.
-    ticket: Result<Ticket, CodecError>,
-    settled: bool,
-    types: PhantomData<fn() -> (Out, E)>,
-}
+pub struct Call<Out, E = Error>(Awaited<Out, E>);
 
 impl<Out, E> Call<Out, E> {
     pub(super) fn schedule(
@@ -35,68 +31,98 @@ impl<Out, E> Call<Out, E> {
         name: &str,
         input: Result<Payloads, CodecError>,
         options: ActivityOptions,
+        at: CallSite,
     ) -> Self {
-        let state = Rc::clone(&cx.state);
-        let ticket = input.map(|input| {
-            state.schedule_activity(format!("call({name})"), |seq| ScheduleActivity {
-                seq,
-                name: name.to_owned(),
-                input,
-                own_queue: cx.info().task_queue.clone(),
-                options,
+        let header = cx.state.header_to_wire();
+        let schedule = |input| {
+            cx.state.begin(Series::Activity, format!("call({name})"), at, |seq| {
+                Command::ScheduleActivity(Box::new(ScheduleActivity {
+                    seq,
+                    name: name.to_owned(),
+                    input,
+                    header,
+                    own_queue: cx.info().task_queue.clone(),
+                    options,
+                    at,
+                }))
             })
-        });
-        Self { state, ticket, settled: false, types: PhantomData }
+        };
+        Self(Awaited::new(cx, input.map(schedule)))
     }
 
     /// How long one attempt may take.
+    #[doc = example!("cx.call(charge, 500).start_to_close(MINUTE).await?;")]
     pub fn start_to_close(self, timeout: Duration) -> Self {
         self.configure(|options| options.start_to_close = Some(timeout))
     }
 
     /// How long all attempts together may take.
+    #[doc = example!("cx.call(charge, 500).schedule_to_close(60 * MINUTE).await?;")]
     pub fn schedule_to_close(self, timeout: Duration) -> Self {
         self.configure(|options| options.schedule_to_close = Some(timeout))
     }
 
     /// How long the task may wait for a worker.
+    #[doc = example!("cx.call(charge, 500).schedule_to_start(5 * MINUTE).await?;")]
     pub fn schedule_to_start(self, timeout: Duration) -> Self {
         self.configure(|options| options.schedule_to_start = Some(timeout))
     }
 
     /// How long the activity may be silent.
+    #[doc = example!("cx.call(charge, 500).heartbeat(Duration::from_secs(10)).await?;")]
     pub fn heartbeat(self, timeout: Duration) -> Self {
         self.configure(|options| options.heartbeat = Some(timeout))
     }
 
     /// When a failed attempt is repeated.
+    #[doc = example!("cx.call(charge, 500).retry(Retry::new().max(3)).await?;")]
     pub fn retry(self, retry: Retry) -> Self {
         self.configure(|options| options.retry = Some(retry))
     }
 
     /// The task queue, if it is not the workflow's.
+    #[doc = example!(r#"cx.call(charge, 500).queue("payments").await?;"#)]
     pub fn queue(self, queue: impl Into<String>) -> Self {
         self.configure(|options| options.queue = Some(queue.into()))
     }
 
+    /// How soon its tasks are handed out: 1 before 2. Without it, the workflow's own priority counts.
+    #[doc = example!("cx.call(charge, 500).priority(1).await?;")]
+    pub fn priority(self, priority: u32) -> Self {
+        self.configure(|options| set_priority(&mut options.priority, priority))
+    }
+
+    /// Shares workers fairly with the tasks of other keys; see [`Start::fairness`](crate::client::Start::fairness).
+    #[doc = example!(r#"cx.call(charge, 500).fairness("tenant-3", 2.0).await?;"#)]
+    pub fn fairness(self, key: impl Into<String>, weight: f32) -> Self {
+        self.configure(|options| set_fairness(&mut options.priority, key.into(), weight))
+    }
+
     /// What the call is for, to be shown by the web interface.
+    #[doc = example!(r#"cx.call(charge, 500).summary("the first month").await?;"#)]
     pub fn summary(self, text: impl Into<String>) -> Self {
         self.configure(|options| options.summary = Some(text.into()))
     }
 
-    /// Lets the activity go on although nobody waits for its result.
-    pub fn detach(mut self) {
-        self.settled = true;
+    /// A cancellation of the workflow waits until the activity has stopped, as it does for one that has a heartbeat
+    /// timeout.
+    #[doc = example!("cx.call(charge, 500).wait_cancelled().await?;")]
+    pub fn wait_cancelled(self) -> Self {
+        self.configure(|options| options.wait_cancelled = true)
+    }
+
+    /// Lets the activity go on although nobody waits for its result. It ends with the workflow at the latest.
+    #[doc = example!("cx.call(charge, 500).detach();")]
+    pub fn detach(self) {
+        self.0.detach();
     }
 
     fn configure(self, change: impl FnOnce(&mut ActivityOptions)) -> Self {
-        if let Ok(ticket) = self.ticket {
-            self.state.configure(ticket, |command| {
-                if let Command::ScheduleActivity(schedule) = command {
-                    change(&mut schedule.options);
-                }
-            });
-        }
+        self.0.configure(|command| {
+            if let Command::ScheduleActivity(schedule) = command {
+                change(&mut schedule.options);
+            }
+        });
         self
     }
 }
@@ -105,44 +131,6 @@ impl<Out: DeserializeOwned, E: AppError> Future for Call<Out, E> {
     type Output = Result<Out, CallError<E>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let ticket = match &self.ticket {
-            Ok(ticket) => *ticket,
-            Err(error) => return Poll::Ready(Err(CallError::Other(codec_error(error)))),
-        };
-        let Poll::Ready(resolution) = self.state.poll_slot(ticket, context.waker()) else {
-            return Poll::Pending;
-        };
-        self.settled = true;
-        Poll::Ready(match resolution {
-            Ok(resolution) => outcome(resolution),
-            Err(_) => Err(CallError::Cancelled),
-        })
+        Pin::new(&mut self.0).poll(context)
     }
-}
-
-impl<Out, E> Drop for Call<Out, E> {
-    fn drop(&mut self) {
-        if !self.settled
-            && let Ok(ticket) = self.ticket
-        {
-            self.state.abandon(ticket);
-        }
-    }
-}
-
-/// What the outcome of an activity means to its caller.
-pub(super) fn outcome<Out: DeserializeOwned, E: AppError>(
-    resolution: Resolution,
-) -> Result<Out, CallError<E>> {
-    match resolution {
-        Resolution::Completed(result) => {
-            codec::decode_one(result.as_ref()).map_err(|error| CallError::Other(codec_error(&error)))
-        }
-        Resolution::Failed(failure) => Err(failure::to_call_error(failure.as_deref())),
-        Resolution::Cancelled | Resolution::Fired => Err(CallError::Cancelled),
-    }
-}
-
-pub(super) fn codec_error(error: &CodecError) -> RemoteError {
-    RemoteError { kind: "Codec".into(), message: error.to_string(), retryable: false, cause: None }
 }

@@ -1,8 +1,7 @@
 //! The context of a workflow: all that its code may do to the world.
 
-use std::borrow::Borrow;
-use std::collections::BTreeMap;
-use std::future::Future;
+use std::future::{Future, IntoFuture};
+use std::panic::Location;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
@@ -11,11 +10,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{
-    Call, INBOX_SIGNAL, Inbox, Info, JoinAll, Local, SelectAll, Shielded, Sleep, WaitCancelled, Workflow,
+    Call, Child, Each, External, INBOX_SIGNAL, Inbox, Info, JoinAll, Local, NextRun, Operation, SelectAll,
+    Shielded, Sleep, Timeout, Updates, WaitCancelled, Workflow,
 };
 use crate::activity::{Activity, ActivityOptions};
-use crate::codec;
-use crate::replay::command::ContinueAsNew;
+use crate::codec::{self, Argument};
 use crate::replay::state::{QueryHandler, Recorded, RunState};
 
 /// A history longer than this is continued as a new run by [`Cx::continue_as_new_if_long`], even if the
@@ -30,6 +29,17 @@ pub struct Cx {
 
 /// The value of something that never returns; `match` it with no arms.
 pub type Never = std::convert::Infallible;
+
+/// A value that [`Cx::run`] can keep in the history.
+#[diagnostic::on_unimplemented(
+    message = "`cx.run` cannot keep `{Self}` in the history",
+    note = "its value needs `Serialize` and `Deserialize`",
+    note = "it awaits nothing: make async work an activity, and call that with `cx.local` or `cx.call`"
+)]
+pub trait Recordable: Serialize + DeserializeOwned {}
+
+#[diagnostic::do_not_recommend]
+impl<T: Serialize + DeserializeOwned> Recordable for T {}
 
 impl Cx {
     pub(crate) fn new(state: Rc<RunState>) -> Self {
@@ -46,46 +56,145 @@ impl Cx {
     /// let receipt = cx.call(charge, 500).start_to_close(Duration::from_secs(60)).await?;
     /// # Ok(receipt) }
     /// ```
-    pub fn call<A: Activity>(&self, activity: A, input: impl Borrow<A::Input>) -> Call<A::Output, A::Error> {
-        let encoded = A::encode(input.borrow());
-        Call::schedule(self, A::NAME, encoded, activity.options())
+    #[track_caller]
+    pub fn call<A: Activity>(
+        &self,
+        activity: impl FnOnce() -> A,
+        input: impl Argument<A::Input>,
+    ) -> Call<A::Output, A::Error> {
+        Call::schedule(self, A::NAME, input.with(A::encode), activity().options(), Location::caller())
     }
 
     /// Calls an activity by name, for example one that a worker in another language has. It takes one
     /// argument. Set at least one of the timeouts.
+    #[doc = example!(
+        r#"let text: String = cx.call_named("translate", "tea").start_to_close(MINUTE).await?;"#
+    )]
+    #[track_caller]
     pub fn call_named<Out: DeserializeOwned>(&self, name: &str, input: impl Serialize) -> Call<Out> {
-        Call::schedule(self, name, codec::encode_one(&input), ActivityOptions::default())
+        Call::schedule(self, name, codec::encode_one(&input), ActivityOptions::default(), Location::caller())
     }
 
     /// Runs an activity in this very worker, as part of the current workflow task: no queue, and one
     /// write instead of three. For what is short; it is repeated if the worker dies.
+    #[doc = example!("let paid = cx.local(charge, 500).await?;")]
+    #[track_caller]
     pub fn local<A: Activity>(
         &self,
-        activity: A,
-        input: impl Borrow<A::Input>,
+        activity: impl FnOnce() -> A,
+        input: impl Argument<A::Input>,
     ) -> Local<A::Output, A::Error> {
-        let encoded = A::encode(input.borrow());
-        Local::start(self, A::NAME, encoded, activity.options())
+        Local::start(self, A::NAME, input.with(A::encode), activity().options(), Location::caller())
+    }
+
+    /// Starts a child workflow, with the options of [`Child`]; `.await` waits for its result.
+    #[doc = example!("let paid = cx.child(order, 500).await?;")]
+    #[track_caller]
+    pub fn child<W: Workflow>(
+        &self,
+        _: impl FnOnce() -> W,
+        input: impl Argument<W::Input>,
+    ) -> Child<W::Output, W::Error> {
+        Child::start(self, W::NAME, input.with(W::encode), Location::caller())
+    }
+
+    /// Starts a child workflow by name, for example one that a worker in another language has. It takes one argument.
+    #[doc = example!(r#"let text: String = cx.child_named("Greeting", "Ada").queue("python").await?;"#)]
+    #[track_caller]
+    pub fn child_named<Out: DeserializeOwned>(&self, name: &str, input: impl Serialize) -> Child<Out> {
+        Child::start(self, name, codec::encode_one(&input), Location::caller())
+    }
+
+    /// Another workflow, to be sent messages or cancelled.
+    ///
+    /// ```
+    /// # use everlog_client::prelude::*;
+    /// # #[workflow] async fn stop(cx: &Cx) -> Result<()> {
+    /// cx.workflow("subscription-42").send("stop").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn workflow(&self, id: impl Into<String>) -> External<'_> {
+        External::new(self, id.into())
+    }
+
+    /// Starts a Nexus operation, a service of another team behind an endpoint.
+    #[doc = example!(r#"let price: u64 = cx.nexus("store", "shop", "price", "tea").await?;"#)]
+    #[track_caller]
+    pub fn nexus<Out: DeserializeOwned>(
+        &self,
+        endpoint: &str,
+        service: &str,
+        operation: &str,
+        input: impl Serialize,
+    ) -> Operation<Out> {
+        Operation::schedule(self, [endpoint, service, operation], codec::encode(&input), Location::caller())
+    }
+
+    /// Does the same for each of many items, at most `window` at a time; the results are in the order of the items.
+    ///
+    /// ```
+    /// # use everlog_client::prelude::*;
+    /// # #[activity(start_to_close = "5s")] async fn count(page: u64) -> Result<u64> { Ok(page) }
+    /// # #[workflow] async fn pages(cx: &Cx) -> Result<u64> {
+    /// let words = cx.each(0..10_000, 100, |page| cx.call(count, page)).try_fold(0, |sum, words| sum + words).await?;
+    /// # Ok(words) }
+    /// ```
+    pub fn each<I, F, T>(&self, items: I, window: usize, begin: F) -> Each<I::IntoIter, F, T>
+    where
+        I: IntoIterator,
+        F: FnMut(I::Item) -> T,
+        T: IntoFuture,
+    {
+        Each::new(items.into_iter(), window, begin)
+    }
+
+    /// Gives a future up after some time, which cancels it.
+    ///
+    /// ```
+    /// # use everlog_client::prelude::*;
+    /// # #[activity(start_to_close = "5s")] async fn think(about: String) -> Result<String> { Ok(about) }
+    /// # #[workflow] async fn ask(cx: &Cx) -> Result<String> {
+    /// let answer = cx.timeout(Duration::from_secs(30), cx.call(think, "life")).await??;
+    /// # Ok(answer) }
+    /// ```
+    #[track_caller]
+    pub fn timeout<T: IntoFuture>(&self, after: Duration, future: T) -> Timeout<T::IntoFuture> {
+        Timeout::new(future.into_future(), self.sleep(after))
     }
 
     /// Waits. The timer is kept by the server: a year is as good as a second.
+    #[doc = example!("cx.sleep(30 * MINUTE).await?;")]
+    #[track_caller]
     pub fn sleep(&self, duration: Duration) -> Sleep {
-        Sleep::start(self, duration)
+        Sleep::start(self, duration, Location::caller())
     }
 
     /// Waits until a point in time, by the workflow's clock.
+    #[doc = example!("cx.sleep_until(cx.info().start_time + 30 * MINUTE).await?;")]
+    #[track_caller]
     pub fn sleep_until(&self, until: SystemTime) -> Sleep {
         self.sleep(until.duration_since(self.now()).unwrap_or_default())
     }
 
     /// The typed messages that clients send with `handle.send(..)`.
+    #[doc = example!("let message: String = cx.inbox().recv().await?;")]
     pub fn inbox<M: DeserializeOwned>(&self) -> Inbox<M> {
         self.signal(INBOX_SIGNAL)
     }
 
     /// The signals of one name. Those that came before this call are not lost.
+    #[doc = example!(r#"let percent: u32 = cx.signal("discount").recv().await?;"#)]
     pub fn signal<M: DeserializeOwned>(&self, name: &str) -> Inbox<M> {
         Inbox::new(self, name)
+    }
+
+    /// The messages of one name that are answered; clients send them with `handle.update(..)`.
+    #[doc = example!(
+        r#"let (cents, reply) = cx.updates::<u64>("add").recv().await?;"#,
+        "reply.send(cents + 500);"
+    )]
+    pub fn updates<M: DeserializeOwned + 'static>(&self, name: &str) -> Updates<M> {
+        Updates::new(self, name)
     }
 
     /// Shows the state of the workflow to queries. What is published is the answer to the query `state`,
@@ -93,6 +202,7 @@ impl Cx {
     ///
     /// # Panics
     /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    #[doc = example!(r#"cx.publish(&["ordered", "paid"]);"#)]
     pub fn publish<S: Serialize + ?Sized>(&self, state: &S) {
         match codec::encode(state) {
             Ok(payload) => self.state.publish(payload),
@@ -101,6 +211,7 @@ impl Cx {
     }
 
     /// Answers the query `name` from the state that was last published.
+    #[doc = example!(r#"cx.on_query("total", |prices: &Vec<u64>| prices.iter().sum::<u64>());"#)]
     pub fn on_query<S, Out>(&self, name: &str, answer: impl Fn(&S) -> Out + 'static)
     where
         S: DeserializeOwned,
@@ -110,6 +221,7 @@ impl Cx {
     }
 
     /// Answers the query `name`, which has an argument, from the state that was last published.
+    #[doc = example!(r#"cx.on_query_with("price", |prices: &Vec<u64>, at: usize| prices.get(at).copied());"#)]
     pub fn on_query_with<S, In, Out>(&self, name: &str, answer: impl Fn(&S, In) -> Out + 'static)
     where
         S: DeserializeOwned,
@@ -130,27 +242,26 @@ impl Cx {
     ///
     /// # Panics
     /// If the value cannot be written as, or read from, JSON, which fails the task until the code is mended.
-    pub async fn run<T: Serialize + DeserializeOwned>(&self, name: &str, compute: impl FnOnce() -> T) -> T {
-        match self.state.value(name) {
-            (_, Some(Recorded::Known(data))) => match codec::decode(&data) {
-                Ok(value) => value,
-                Err(error) => panic!("cx.run({name:?}): {error}"),
-            },
+    #[doc = example!(r#"let first_process = cx.run("process", std::process::id).await;"#)]
+    pub async fn run<T: Recordable>(&self, name: &str, compute: impl FnOnce() -> T) -> T {
+        let data = match self.state.value(name) {
+            (_, Some(Recorded::Known(data))) => Ok(data),
             (seq, Some(Recorded::Compute)) => {
-                let value = compute();
-                match codec::encode(&value) {
-                    Ok(data) => self.state.record_value(seq, name, data),
-                    Err(error) => panic!("cx.run({name:?}): {error}"),
-                }
-                value
+                codec::encode(&compute()).inspect(|data| self.state.record_value(seq, name, data.clone()))
             }
             // The engine reports the divergence; this code does not run on.
             (_, None) => std::future::pending().await,
-        }
+        };
+        // Also the first time: what JSON loses of a value, every replay lacks.
+        data.and_then(|data| codec::decode(&data)).unwrap_or_else(|error| panic!("cx.run({name:?}): {error}"))
     }
 
     /// Closes this run and begins the next one of the same workflow id with an empty history. Messages
-    /// that nobody has received yet go along. It never returns.
+    /// that nobody has received yet go along, and so do memo, search attributes and retry policy, which [`NextRun`]
+    /// can replace. If this run was asked to stop, so is the next. It never returns.
+    ///
+    /// If more messages are unread than one call to the server carries (about 2 MiB), the workflow begins again in the
+    /// current run, where they are.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -165,54 +276,77 @@ impl Cx {
     ///
     /// # Panics
     /// If the input cannot be written as JSON, which fails the task until the code is mended.
-    pub async fn continue_as_new<W: Workflow>(&self, _: W, input: impl Borrow<W::Input>) -> Never {
-        match W::encode(input.borrow()) {
-            Ok(input) => self.state.continue_as_new(ContinueAsNew {
-                workflow: W::NAME.to_owned(),
-                queue: String::new(),
-                input,
-                header: BTreeMap::new(),
-            }),
+    pub fn continue_as_new<W: Workflow>(
+        &self,
+        _: impl FnOnce() -> W,
+        input: impl Argument<W::Input>,
+    ) -> NextRun {
+        match input.with(W::encode) {
+            Ok(input) => NextRun::new(self, W::NAME, input),
             Err(error) => panic!("cx.continue_as_new: {error}"),
         }
-        std::future::pending().await
     }
 
     /// [`Cx::continue_as_new`], if the history has become long; otherwise nothing. Call it at the top of
     /// a loop that may turn for years.
-    pub async fn continue_as_new_if_long<W: Workflow>(&self, workflow: W, input: impl Borrow<W::Input>) {
+    #[doc = example!(
+        "loop {",
+        "    cx.continue_as_new_if_long(order, 500).await;",
+        "    cx.sleep(MINUTE).await?;",
+        "}"
+    )]
+    pub async fn continue_as_new_if_long<W: Workflow>(
+        &self,
+        workflow: impl FnOnce() -> W,
+        input: impl Argument<W::Input>,
+    ) {
         if self.is_history_long() {
             match self.continue_as_new(workflow, input).await {}
         }
     }
 
-    /// Whether the server suggests, or prudence demands, to continue as a new run.
+    /// Whether the server suggests, or prudence demands, to continue as a new run. Not while more messages are unread
+    /// than a next run can be given, which are about 2 MiB.
+    #[doc = example!(
+        "while !cx.is_history_long() {",
+        "    cx.call(charge, 500).await?;",
+        "}"
+    )]
     pub fn is_history_long(&self) -> bool {
         let (events, _, suggested) = self.state.history();
-        suggested || events >= HISTORY_EVENTS_LONG
+        (suggested || events >= HISTORY_EVENTS_LONG) && self.state.can_carry_unread()
     }
 
     /// The length of the history, in events.
+    #[doc = example!("cx.publish(&cx.history_length());")]
     pub fn history_length(&self) -> u64 {
         self.state.history().0.unsigned_abs()
     }
 
     /// Runs `work` to its end even if the workflow is cancelled: for cleaning up.
+    #[doc = example!(
+        "if cx.sleep(MINUTE).await.is_err() {",
+        "    cx.shielded(async { cx.call(charge, 50).await }).await?;",
+        "}"
+    )]
     pub fn shielded<F: Future>(&self, work: F) -> Shielded<F> {
         Shielded::new(self, work)
     }
 
     /// Returns when the cancellation of the workflow is requested.
+    #[doc = example!("cx.cancelled().await;")]
     pub fn cancelled(&self) -> WaitCancelled {
         WaitCancelled::new(self)
     }
 
     /// Whether the cancellation of the workflow has been requested.
+    #[doc = example!("let fee = if cx.is_cancelled() { 50 } else { 0 };")]
     pub fn is_cancelled(&self) -> bool {
         self.state.is_cancelled()
     }
 
     /// All of the futures, run at the same time; their results in the order of the futures.
+    #[doc = example!("let outcomes = cx.join_all([100, 200].map(|cents| cx.call(charge, cents))).await;")]
     pub fn join_all<I>(&self, futures: I) -> JoinAll<<I::Item as IntoFuture>::IntoFuture>
     where
         I: IntoIterator,
@@ -222,6 +356,9 @@ impl Cx {
     }
 
     /// The first of the futures that is ready, by its position; the others are cancelled.
+    #[doc = example!(
+        r#"let (first, paid) = cx.select_all(["eu", "us"].map(|at| cx.call(charge, 1).queue(at))).await;"#
+    )]
     pub fn select_all<I>(&self, futures: I) -> SelectAll<<I::Item as IntoFuture>::IntoFuture>
     where
         I: IntoIterator,
@@ -231,33 +368,46 @@ impl Cx {
     }
 
     /// The time at which the current workflow task was started. It stands still between two awaits.
+    #[doc = example!("let due = cx.now() + 30 * MINUTE;")]
     pub fn now(&self) -> SystemTime {
         self.state.now()
     }
 
     /// A random number, the same one in every replay.
+    #[doc = example!("let ticket = cx.random();")]
     pub fn random(&self) -> u64 {
         self.state.with_random(|random| random.next_u64())
     }
 
     /// A random number below `bound`, the same one in every replay.
+    #[doc = example!("cx.sleep(Duration::from_secs(cx.random_below(60))).await?;")]
     pub fn random_below(&self, bound: u64) -> u64 {
         self.state.with_random(|random| random.below(bound))
     }
 
     /// A random identifier, the same one in every replay.
+    #[doc = example!(r#"let invoice = format!("invoice-{}", cx.uuid());"#)]
     pub fn uuid(&self) -> uuid::Uuid {
         self.state.with_random(|random| random.uuid())
     }
 
     /// Whether this run takes the new path of a change to the workflow's code. True for runs that reach
     /// this line for the first time now, false for those that passed it before the change.
+    #[doc = example!(
+        r#"if cx.patched("fee") {"#,
+        "    cx.call(charge, 50).await?;",
+        "}"
+    )]
     pub fn patched(&self, id: &str) -> bool {
         self.state.patched(id, false)
     }
 
     /// Says that no run on the old path of a change is left. The old path may be removed, and once no
     /// run remembers the patch at all, this line too.
+    #[doc = example!(
+        r#"cx.deprecate_patch("fee");"#,
+        "cx.call(charge, 50).await?;"
+    )]
     pub fn deprecate_patch(&self, id: &str) {
         self.state.patched(id, true);
     }
@@ -266,19 +416,56 @@ impl Cx {
     ///
     /// # Panics
     /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    #[doc = example!(r#"cx.set_search_attribute("Region", "eu");"#)]
     pub fn set_search_attribute(&self, name: &str, value: impl Serialize) {
-        match codec::encode(&value) {
+        match codec::encode_attribute(&value) {
             Ok(payload) => self.state.upsert_search_attributes([(name.to_owned(), payload)].into()),
             Err(error) => panic!("cx.set_search_attribute: {error}"),
         }
     }
 
+    /// A search attribute of the workflow.
+    #[doc = example!(r#"let region: Option<String> = cx.search_attribute("Region");"#)]
+    pub fn search_attribute<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        codec::decode(&self.state.search_attribute(name)?).ok()
+    }
+
+    /// A header field that the workflow was started with.
+    #[doc = example!(r#"let tenant: Option<String> = cx.header("tenant");"#)]
+    pub fn header<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        codec::decode(&self.state.header(name)?).ok()
+    }
+
+    /// Sets a note that lists show. `()` takes it away.
+    ///
+    /// # Panics
+    /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    #[doc = example!(r#"cx.set_memo("note", "paid twice");"#)]
+    pub fn set_memo(&self, key: &str, value: impl Serialize) {
+        match codec::encode(&value) {
+            Ok(payload) => self.state.upsert_memo([(key.to_owned(), payload)].into()),
+            Err(error) => panic!("cx.set_memo: {error}"),
+        }
+    }
+
+    /// A note that the workflow was started with, or has set.
+    #[doc = example!(r#"let note: Option<String> = cx.memo("note");"#)]
+    pub fn memo<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        codec::decode(&self.state.memo(key)?).ok()
+    }
+
     /// Facts about this run.
+    #[doc = example!("let is_retry = cx.info().attempt > 1;")]
     pub fn info(&self) -> &Info {
         &self.state.info
     }
 
     /// Whether the code is being replayed. For silencing logs, never for deciding.
+    #[doc = example!(
+        "if !cx.is_replaying() {",
+        r#"    println!("paid");"#,
+        "}"
+    )]
     pub fn is_replaying(&self) -> bool {
         self.state.is_replaying()
     }

@@ -36,6 +36,7 @@ impl<M: DeserializeOwned> Inbox<M> {
 
     /// The next message, in the order in which the server accepted them. A message that is not an `M`
     /// is passed over, and logged.
+    #[doc = example!("let answer = cx.timeout(MINUTE, cx.inbox::<bool>().recv()).await;")]
     pub fn recv(&self) -> Receive<M> {
         Receive {
             wait: self.state.next_wait(),
@@ -46,7 +47,12 @@ impl<M: DeserializeOwned> Inbox<M> {
         }
     }
 
-    /// The next message, if one is there already.
+    /// The next message, if one is there already. A workflow that returns right after a `None` has missed none.
+    #[doc = example!(
+        "while let Some(cents) = cx.inbox::<u64>().try_recv() {",
+        "    cx.call(charge, cents).await?;",
+        "}"
+    )]
     pub fn try_recv(&self) -> Option<M> {
         while let Some(input) = self.state.try_signal(&self.name) {
             if let Some(message) = read(&self.state, &self.name, &input) {
@@ -98,6 +104,9 @@ fn read<M: DeserializeOwned>(state: &RunState, name: &str, input: &Payloads) -> 
             if !state.is_replaying() {
                 let workflow = &state.info.workflow_id;
                 tracing::error!(workflow, signal = name, %error, "a signal that does not fit was passed over");
+                crate::print_if_unheard(&format!(
+                    "workflow {workflow:?} passed over a signal {name:?}: {error}"
+                ));
             }
             None
         }

@@ -15,7 +15,7 @@ pub struct Info {
     pub namespace: String,
     /// The workflow id, which the next runs keep.
     pub workflow_id: String,
-    /// The id of this run.
+    /// The id with which this run began. A run that a reset has made keeps it, since its history may depend on it.
     pub run_id: String,
     /// The id of the first run of the chain.
     pub first_run_id: String,
@@ -42,7 +42,10 @@ impl Info {
         Self {
             namespace: identity.namespace.clone(),
             workflow_id: identity.workflow_id.clone(),
-            run_id: identity.run_id.clone(),
+            run_id: match started.original_execution_run_id.as_str() {
+                "" => identity.run_id.clone(),
+                original => original.to_owned(),
+            },
             first_run_id: started.first_execution_run_id.clone(),
             continued_run_id: started.continued_execution_run_id.clone(),
             workflow_type: started.workflow_type.as_ref().map(|kind| kind.name.clone()).unwrap_or_default(),

@@ -1,13 +1,17 @@
 //! Waiting for several futures, in an order that is written down.
 //!
-//! The combinators of other crates save polls by asking only those futures that were woken, and some of
-//! them choose at random. Here every unfinished future is polled, in the order of the source, each time.
+//! The combinators of other crates choose at random, or ask the futures in the order in which they were woken. Here
+//! they are polled in the order of the source. `select!`, `join!` and [`SelectAll`] poll all of them each time,
+//! [`JoinAll`] those that were woken: it may have thousands.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
 
 /// A future, or the result it left until it is asked for.
+#[doc(hidden)]
 pub enum MaybeDone<F: Future> {
     /// Still running.
     Running(Pin<Box<F>>),
@@ -17,11 +21,13 @@ pub enum MaybeDone<F: Future> {
 
 impl<F: Future> MaybeDone<F> {
     /// Wraps a future.
+    #[doc(hidden)]
     pub fn new(future: impl IntoFuture<IntoFuture = F>) -> Self {
         MaybeDone::Running(Box::pin(future.into_future()))
     }
 
     /// Polls it unless it is finished. True if it is.
+    #[doc(hidden)]
     pub fn poll_done(&mut self, context: &mut Context<'_>) -> bool {
         if let MaybeDone::Running(future) = self {
             let Poll::Ready(output) = future.as_mut().poll(context) else { return false };
@@ -31,6 +37,7 @@ impl<F: Future> MaybeDone<F> {
     }
 
     /// The result, once.
+    #[doc(hidden)]
     pub fn take(&mut self) -> Option<F::Output> {
         match self {
             MaybeDone::Running(_) => None,
@@ -42,6 +49,7 @@ impl<F: Future> MaybeDone<F> {
     ///
     /// # Panics
     /// If it is not.
+    #[doc(hidden)]
     pub fn into_output(mut self) -> F::Output {
         match self.take() {
             Some(output) => output,
@@ -50,10 +58,77 @@ impl<F: Future> MaybeDone<F> {
     }
 }
 
+/// Futures that run at the same time. Only those that were woken are polled.
+pub(super) struct Group<F: Future> {
+    /// Without those at the beginning whose results were taken.
+    futures: VecDeque<MaybeDone<F>>,
+    /// The number of these.
+    taken: usize,
+    woken: Arc<Woken>,
+}
+
+/// The positions of the futures that were woken.
+#[derive(Default)]
+struct Woken(Mutex<BTreeSet<usize>>);
+
+impl Woken {
+    fn positions(&self) -> MutexGuard<'_, BTreeSet<usize>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Wakes whoever waits for the group, for one of its futures.
+struct Part {
+    position: usize,
+    woken: Arc<Woken>,
+    whole: Waker,
+}
+
+impl Wake for Part {
+    fn wake(self: Arc<Self>) {
+        self.woken.positions().insert(self.position);
+        self.whole.wake_by_ref();
+    }
+}
+
+impl<F: Future> Group<F> {
+    pub(super) fn new() -> Self {
+        Self { futures: VecDeque::new(), taken: 0, woken: Arc::default() }
+    }
+
+    pub(super) fn push(&mut self, future: impl IntoFuture<IntoFuture = F>) {
+        self.woken.positions().insert(self.taken + self.futures.len());
+        self.futures.push_back(MaybeDone::new(future));
+    }
+
+    /// Polls the futures that were woken. Says how many of them have finished.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> usize {
+        let woken = std::mem::take(&mut *self.woken.positions());
+        let mut finished = 0;
+        for position in woken {
+            let Some(index) = position.checked_sub(self.taken) else { continue };
+            let Some(future @ MaybeDone::Running(_)) = self.futures.get_mut(index) else { continue };
+            let part = Part { position, woken: Arc::clone(&self.woken), whole: context.waker().clone() };
+            let is_done = future.poll_done(&mut Context::from_waker(&Waker::from(Arc::new(part))));
+            finished += usize::from(is_done);
+        }
+        finished
+    }
+
+    /// The result of the first future, if it has finished.
+    pub(super) fn take_first(&mut self) -> Option<F::Output> {
+        let output = self.futures.front_mut()?.take()?;
+        self.futures.pop_front();
+        self.taken += 1;
+        Some(output)
+    }
+}
+
 /// All of several futures; see [`Cx::join_all`](super::Cx::join_all).
 #[must_use = "futures do nothing unless awaited"]
 pub struct JoinAll<F: Future> {
-    futures: Vec<MaybeDone<F>>,
+    group: Group<F>,
+    unfinished: usize,
 }
 
 impl<F: Future> JoinAll<F> {
@@ -62,7 +137,9 @@ impl<F: Future> JoinAll<F> {
         I: IntoIterator,
         I::Item: IntoFuture<IntoFuture = F>,
     {
-        Self { futures: futures.into_iter().map(MaybeDone::new).collect() }
+        let mut group = Group::new();
+        futures.into_iter().for_each(|future| group.push(future));
+        Self { unfinished: group.futures.len(), group }
     }
 }
 
@@ -72,14 +149,11 @@ impl<F: Future> Future for JoinAll<F> {
     type Output = Vec<F::Output>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut all_done = true;
-        for future in &mut self.futures {
-            all_done &= future.poll_done(context);
-        }
-        if !all_done {
+        self.unfinished -= self.group.poll(context);
+        if self.unfinished > 0 {
             return Poll::Pending;
         }
-        Poll::Ready(self.futures.iter_mut().filter_map(MaybeDone::take).collect())
+        Poll::Ready(std::iter::from_fn(|| self.group.take_first()).collect())
     }
 }
 

@@ -1,9 +1,7 @@
 //! A call to an activity that the workflow's own worker runs.
 
 use std::future::Future;
-use std::marker::PhantomData;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,21 +9,17 @@ use everlog_proto::api::common::v1::Payloads;
 use serde::de::DeserializeOwned;
 
 use super::Cx;
-use super::call::{codec_error, outcome};
+use super::awaited::Awaited;
 use crate::activity::ActivityOptions;
 use crate::codec::CodecError;
 use crate::error::{AppError, CallError};
-use crate::replay::state::{RunState, Ticket};
+use crate::replay::command::CallSite;
+use crate::replay::state::LocalCall;
 use crate::retry::Retry;
 
 /// A local activity that runs.
 #[must_use = "a local activity whose call is dropped is forgotten; `.await` it"]
-pub struct Local<Out, E> {
-    state: Rc<RunState>,
-    ticket: Result<Ticket, CodecError>,
-    settled: bool,
-    types: PhantomData<fn() -> (Out, E)>,
-}
+pub struct Local<Out, E>(Awaited<Out, E>);
 
 impl<Out, E> Local<Out, E> {
     pub(super) fn start(
@@ -33,25 +27,28 @@ impl<Out, E> Local<Out, E> {
         name: &str,
         input: Result<Payloads, CodecError>,
         options: ActivityOptions,
+        at: CallSite,
     ) -> Self {
-        let state = Rc::clone(&cx.state);
-        let ticket = input.map(|input| state.start_local(name, input, options));
-        Self { state, ticket, settled: false, types: PhantomData }
+        let header = cx.state.header_to_wire();
+        let call = |input| LocalCall { name: name.to_owned(), input, header, at };
+        Self(Awaited::new(cx, input.map(|input| cx.state.start_local(call(input), options))))
     }
 
     /// How long one attempt may take.
+    #[doc = example!("cx.local(charge, 500).start_to_close(Duration::from_secs(1)).await?;")]
     pub fn start_to_close(self, timeout: Duration) -> Self {
         self.configure(|options| options.start_to_close = Some(timeout))
     }
 
     /// When a failed attempt is repeated. The attempts happen in the worker.
+    #[doc = example!("cx.local(charge, 500).retry(Retry::new().max(3)).await?;")]
     pub fn retry(self, retry: Retry) -> Self {
         self.configure(|options| options.retry = Some(retry))
     }
 
     fn configure(self, change: impl FnOnce(&mut ActivityOptions)) -> Self {
-        if let Ok(ticket) = self.ticket {
-            self.state.configure_local(ticket, change);
+        if let Ok(ticket) = self.0.ticket {
+            self.0.state.configure_local(ticket, change);
         }
         self
     }
@@ -61,27 +58,6 @@ impl<Out: DeserializeOwned, E: AppError> Future for Local<Out, E> {
     type Output = Result<Out, CallError<E>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let ticket = match &self.ticket {
-            Ok(ticket) => *ticket,
-            Err(error) => return Poll::Ready(Err(CallError::Other(codec_error(error)))),
-        };
-        let Poll::Ready(resolution) = self.state.poll_slot(ticket, context.waker()) else {
-            return Poll::Pending;
-        };
-        self.settled = true;
-        Poll::Ready(match resolution {
-            Ok(resolution) => outcome(resolution),
-            Err(_) => Err(CallError::Cancelled),
-        })
-    }
-}
-
-impl<Out, E> Drop for Local<Out, E> {
-    fn drop(&mut self) {
-        if !self.settled
-            && let Ok(ticket) = self.ticket
-        {
-            self.state.abandon(ticket);
-        }
+        Pin::new(&mut self.0).poll(context)
     }
 }

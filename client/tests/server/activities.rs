@@ -26,7 +26,6 @@ async fn counts(acx: &Acx) -> Result<u32> {
     acx.dep::<Ledger>().write(acx.idempotency_key());
     for n in from + 1..=3 {
         acx.heartbeat(&n);
-        tokio::time::sleep(Duration::from_millis(1_000)).await;
         if acx.attempt() == 1 && n == 2 {
             return Err(Error::new("stumbled"));
         }
@@ -46,7 +45,7 @@ async fn the_next_attempt_goes_on_where_the_last_one_stopped_under_the_same_key(
     let ledger = Ledger::default();
     with_worker(&client, |w| w.workflow(counting).activity(counts).dep(ledger.clone()), async {
         let handle = client.start(counting, ()).await.unwrap();
-        assert!(handle.result().await.unwrap() >= 1);
+        assert_eq!(handle.result().await.unwrap(), 2, "the last heartbeat goes with the failure");
         let keys = ledger.lines();
         assert_eq!(keys.len(), 2, "{keys:?}");
         assert_eq!(keys[0], keys[1]);

@@ -23,10 +23,8 @@ pub(crate) async fn with_worker<T>(
     set_up: impl FnOnce(Worker) -> Worker,
     story: impl Future<Output = T>,
 ) -> T {
-    let (mut told, worker) = (None, set_up(Worker::new(client, client.queue())));
-    let run = worker.run_until(async { told = Some(story.await) });
-    tokio::time::timeout(TEST_MAX, run).await.expect("the story ends in time").expect("the worker runs");
-    told.expect("the story was told")
+    let run = set_up(Worker::new(client, client.queue())).run_during(story);
+    tokio::time::timeout(TEST_MAX, run).await.expect("the story ends in time").expect("the worker runs")
 }
 
 /// Asks again until the answer is the one that is waited for.

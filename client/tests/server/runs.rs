@@ -273,3 +273,25 @@ async fn errors_keep_their_type_from_activity_to_client() {
     })
     .await;
 }
+
+#[workflow]
+async fn ignores_errors(cx: &Cx, runs: u32) -> Result<()> {
+    if runs > 5 {
+        return Ok(());
+    }
+    let _ = cx.sleep(Duration::from_secs(3600)).await;
+    match cx.continue_as_new(ignores_errors, runs + 1).await {}
+}
+
+#[tokio::test]
+#[ignore = "needs a server: EVERLOG_TEST_ADDRESS"]
+async fn a_cancellation_that_is_ignored_does_not_spin_from_run_to_run() {
+    let client = connect("spin").await;
+    with_worker(&client, |w| w.workflow(ignores_errors), async {
+        let handle = client.start(ignores_errors, 0_u32).await.unwrap();
+        handle.cancel().await.unwrap();
+        let result = handle.result().await;
+        assert!(matches!(result, Err(ResultError::Cancelled)), "{result:?}");
+    })
+    .await;
+}

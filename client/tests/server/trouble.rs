@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use everlog_client::WorkerError;
 use everlog_client::prelude::*;
 
 use super::harness::{connect, eventually, with_worker};
@@ -109,6 +110,72 @@ async fn a_workflow_that_blocks_its_thread_does_not_stop_the_others() {
         assert!(started.elapsed() < Duration::from_secs(60));
     })
     .await;
+}
+
+#[workflow(unchecked)]
+async fn blocks_for_good(cx: &Cx) -> Result<()> {
+    std::thread::sleep(Duration::from_secs(600));
+    Ok(cx.sleep(Duration::from_millis(10)).await?)
+}
+
+#[tokio::test]
+#[ignore = "needs a server: EVERLOG_TEST_ADDRESS"]
+async fn a_worker_whose_threads_are_all_blocked_ends_with_an_error() {
+    let client = connect("blocked").await;
+    let mut handles = Vec::new();
+    for _ in 0..20 {
+        handles.push(client.start(blocks_for_good, ()).await.unwrap());
+    }
+    let worker = Worker::new(&client, client.queue()).workflow(blocks_for_good).threads(8);
+    let ended = worker.grace(Duration::from_secs(1)).run_until(std::future::pending()).await;
+    assert!(matches!(ended, Err(WorkerError::Blocked)), "{ended:?}");
+    for handle in handles {
+        handle.terminate("the test is over").await.unwrap();
+    }
+}
+
+const COMPUTATIONS: u32 = 250;
+
+#[workflow(unchecked)]
+async fn computes_often(cx: &Cx) -> Result<u32> {
+    let inbox = cx.inbox::<u32>();
+    for _ in 0..COMPUTATIONS {
+        std::thread::sleep(Duration::from_millis(10));
+        cx.sleep(Duration::from_millis(1)).await?;
+    }
+    Ok(inbox.recv().await?)
+}
+
+/// A replay computes everything at once that took its time before: 2.5 s. Returns the types of its events.
+async fn is_replayed(task_timeout: Duration) -> Vec<i32> {
+    let client = connect("computes").await;
+    let handle = client.start(computes_often, ()).task_timeout(task_timeout).await.unwrap();
+    with_worker(&client, |w| w.workflow(computes_often), async {
+        while handle.history().await.unwrap().events.len() < 5 * COMPUTATIONS as usize {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    })
+    .await;
+    handle.send(7).await.unwrap();
+    with_worker(&client, |w| w.workflow(computes_often), async {
+        assert_eq!(handle.result().await.unwrap(), 7);
+    })
+    .await;
+    handle.history().await.unwrap().events.iter().map(|event| event.event_type).collect()
+}
+
+#[tokio::test]
+#[ignore = "needs a server: EVERLOG_TEST_ADDRESS"]
+async fn a_long_replay_is_no_block() {
+    assert!(!is_replayed(Duration::from_secs(10)).await.contains(&9), "no task failed");
+}
+
+#[tokio::test]
+#[ignore = "needs a server: EVERLOG_TEST_ADDRESS"]
+async fn a_replay_may_take_longer_than_a_task() {
+    let events = is_replayed(Duration::from_secs(1)).await;
+    assert!(events.contains(&8), "a task timed out");
+    assert!(!events.contains(&9), "no task failed");
 }
 
 #[activity(start_to_close = "3s", retry(initial = "10ms"))]

@@ -11,7 +11,7 @@ use crate::{
         token::TaskToken,
     },
     cluster::{self, decode_facts, encode_facts},
-    runs::{execution::Execution, nexus::callback::OperationRef, standalone::Standalone},
+    runs::{execution::Execution, nexus::callback::OperationRef, standalone::Standalone, todo::OwedRow},
     schedule::state::ScheduleState,
     subject::{
         apart::{Apart, Order},
@@ -44,6 +44,7 @@ golden! {
     what_runs_on_its_own: Standalone = "standalone-1.bin";
     rows_in_lists: Row = "list-row-1.bin";
     tallies: Tally = "tally-1.bin";
+    what_rows_say_that_is_owed: OwedRow = "owed-row-1.bin";
     task_tokens: TaskToken = "task-token-1.bin";
 }
 

@@ -36,7 +36,10 @@ use self::{
     scaling::Scaling,
 };
 use crate::{
-    base::time::{Time, proto_duration},
+    base::{
+        fairness::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN},
+        time::{Time, proto_duration},
+    },
     deployment::WorkerVersion,
 };
 
@@ -44,7 +47,7 @@ pub use self::{
     config::Config,
     map::{Description, Queues},
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
-    task::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN, Task, TaskKey},
+    task::{Task, TaskKey},
 };
 
 /// Tasks that wait in one queue; the excess is refused and offered again later by its shard.
@@ -67,8 +70,8 @@ pub const MATCH_REMEMBERED: Duration = Duration::from_secs(5);
 /// Matches that are remembered at one queue; the oldest are forgotten first.
 pub const MATCHES_REMEMBERED_MAX: usize = 20_000;
 /// A task that is not offered again for this long is no longer owed. Shards repeat their offers at least
-/// once a minute.
-pub const TASK_LEASE: Duration = Duration::from_secs(5 * 60);
+/// every five minutes.
+pub const TASK_LEASE: Duration = Duration::from_secs(12 * 60);
 /// A queue without tasks and polls is dropped after this long, and with it the list of its pollers.
 pub const QUEUE_IDLE: Duration = Duration::from_secs(5 * 60);
 /// Polls of a worker that has shut down are answered empty for this long.

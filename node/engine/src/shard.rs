@@ -9,6 +9,7 @@
 mod actors;
 mod ask;
 mod deployment;
+mod held_back;
 mod outgoing;
 mod proposer;
 mod schedule;
@@ -18,15 +19,18 @@ mod stories;
 mod workflow;
 mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
 
 use self::{
     actors::Actors,
     deployment::Deployment,
+    held_back::{HeldBack, Owner},
     proposer::Proposer,
     schedule::{Inbound, Schedule},
     standalone::Standalone,
-    workflow::Workflow,
+    workflow::{Takeover, Workflow},
 };
 pub use self::{
     actors::{ACTOR_WAITING_MAX, WAKES_PER_TURN_MAX},
@@ -39,17 +43,21 @@ use crate::{
         fairness::Fairness,
         key::{RunKey, WorkflowKey},
         reject::Reject,
+        rows,
         time::Time,
     },
     deployment::Placement,
     runs::{
         message::Message,
         reply::Reply,
-        standalone::{Kind, StandaloneKey},
+        standalone::{Kind, StandaloneKey, StandaloneRun},
     },
     schedule::ask::{Ask, Asked},
     subject::{Subject, SubjectRequest, entry::Entry},
 };
+
+/// A call waits behind so many of the tasks that are offered again, however many queues have room for them.
+const RELEASED_PER_TURN_MAX: usize = 16;
 
 /// A caller, as the shell knows it.
 pub type Call = u64;
@@ -92,10 +100,11 @@ pub enum Input {
     ReadFailed {
         read: u64,
     },
-    /// A queue could not take an offered task; it is offered again later.
+    /// An offered task, or a message, did not get through; it is repeated soon.
     OfferRefused {
         run: RunKey,
     },
+    NoRoom(NoRoom),
     /// Queues have moved to other nodes: everything owed is offered again.
     QueuesMoved,
 }
@@ -148,7 +157,20 @@ pub struct Offer {
     pub deadline: Option<Time>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A queue has no room for a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoRoom {
+    pub queue: String,
+    /// Tells apart what is one queue to its users, such as the versions of its workers.
+    pub lane: String,
+    pub run: RunKey,
+    pub task: OfferedTask,
+    pub priority: i32,
+    pub queued_at: Time,
+}
+
+/// Appended to, never reordered: nodes tell each other.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OfferedTask {
     /// The stamp tells speculative tasks apart, since the ids of one that was forgotten are used again.
     Workflow {
@@ -185,6 +207,10 @@ pub struct Shard {
     deployments: Actors<Deployment>,
     standalones: Actors<Standalone>,
     proposer: Proposer,
+    held_back: HeldBack,
+    /// Tasks that were held back and whose time has come. Each costs a read of its run.
+    released: VecDeque<Owner>,
+    takeover: Takeover,
     /// Slots whose sleeping runs a new leader has not looked at yet, and the wake-up to go on with.
     unseen: BTreeMap<u16, Time>,
 }
@@ -198,6 +224,9 @@ impl Shard {
             deployments: Actors::default(),
             standalones: Actors::default(),
             proposer: Proposer::default(),
+            held_back: HeldBack::default(),
+            released: VecDeque::new(),
+            takeover: Default::default(),
             unseen: BTreeMap::new(),
         }
     }
@@ -209,6 +238,11 @@ impl Shard {
     /// How many workflows are in memory.
     pub fn actors(&self) -> usize {
         self.workflows.len()
+    }
+
+    /// How many tasks wait for queues that had no room for them.
+    pub fn held_back(&self) -> usize {
+        self.held_back.len() + self.released.len()
     }
 
     /// How many schedules are in memory.
@@ -224,6 +258,15 @@ impl Shard {
     /// Whether a worker holds a workflow task of the current run.
     pub fn holds_task(&self, workflow: &WorkflowKey) -> bool {
         self.workflows.get(workflow).is_some_and(Workflow::holds_task)
+    }
+
+    /// Whether anything is under way that the tables do not tell of.
+    pub fn is_busy(&self) -> bool {
+        !self.takeover.is_done()
+            || self.workflows.is_busy()
+            || self.schedules.is_busy()
+            || self.deployments.is_busy()
+            || self.standalones.is_busy()
     }
 
     /// Takes in one thing that happened.
@@ -258,9 +301,57 @@ impl Shard {
                 let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
                 self.standalones.refused(now, &activity, &run.run_id, proposer);
             }
+            Input::NoRoom(refusal) => self.hold(now, refusal),
             Input::QueuesMoved => {
+                self.held_back.moved(now);
                 self.workflows.forget_offers(now, proposer);
                 self.standalones.forget_offers(now, proposer);
+            }
+        }
+    }
+
+    fn hold(&mut self, now: Time, refusal: NoRoom) {
+        if !self.leads() {
+            return;
+        }
+        let (RunKey { workflow, run_id }, task) = (&refusal.run, &refusal.task);
+        let proposer = &mut self.proposer;
+        if let OfferedTask::StandaloneActivity { .. } = task {
+            let activity = StandaloneKey { kind: Kind::Activity, named: workflow.clone() };
+            self.standalones.hold(now, &activity, run_id, task, proposer);
+        } else {
+            self.workflows.hold(now, workflow, run_id, task, proposer);
+        }
+        self.held_back.add(now, refusal);
+    }
+
+    /// Offers again what queues had no room for.
+    fn release(&mut self, now: Time, world: &dyn World) {
+        let workflows = &self.workflows;
+        self.held_back.forget_settled(|owner| match owner {
+            // What only the leader knows of, such as a query, is in memory.
+            Owner::Workflow(run) => {
+                world.row(&rows::run_row(rows::Kind::Owed, run)).is_some()
+                    || workflows.get(&run.workflow).is_some()
+            }
+            Owner::Activity(run) => {
+                let run = StandaloneRun { kind: Kind::Activity, run: run.clone() };
+                world.standalone(&run).is_some_and(|activity| activity.is_running())
+            }
+        });
+        let proposer = &mut self.proposer;
+        if self.released.is_empty() {
+            self.released = self.held_back.due(now).into();
+        }
+        for owner in self.released.drain(..self.released.len().min(RELEASED_PER_TURN_MAX)) {
+            match owner {
+                Owner::Workflow(run) => {
+                    self.workflows.release(now, &run.workflow, &run.run_id, world, proposer);
+                }
+                Owner::Activity(run) => {
+                    let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
+                    self.standalones.release(now, &activity, &run.run_id, world, proposer);
+                }
             }
         }
     }
@@ -302,7 +393,9 @@ impl Shard {
         if !self.leads() {
             return;
         }
+        self.release(now, world);
         let proposer = &mut self.proposer;
+        self.workflows.take_over_page(now, &mut self.takeover, &mut self.held_back, world, proposer);
         self.workflows.wake_set_back(now, &mut self.unseen, world, proposer);
         self.workflows.end_turn(now, world, proposer);
         self.schedules.end_turn(now, world, proposer);
@@ -320,7 +413,7 @@ impl Shard {
         if !self.leads() {
             return None;
         }
-        if !self.unseen.is_empty() {
+        if !self.takeover.is_done() || !self.released.is_empty() || !self.unseen.is_empty() {
             return Some(Time(0));
         }
         let actors = [
@@ -328,6 +421,7 @@ impl Shard {
             self.schedules.wake_at(),
             self.deployments.wake_at(),
             self.standalones.wake_at(),
+            self.held_back.wake_at(),
         ];
         actors.into_iter().flatten().min()
     }
@@ -339,9 +433,7 @@ impl Shard {
         self.schedules.lead(&self.slots, world);
         self.standalones.lead(&self.slots, world);
         self.unseen = self.workflows.sleeping_slots().map(|slot| (slot, now)).collect();
-        for slot in &self.slots {
-            self.workflows.take_over_slot(now, *slot, world, &mut self.proposer);
-        }
+        self.takeover = Takeover::of(&self.slots);
     }
 
     /// Whatever only the leader knew is gone; callers are told to ask the new one.
@@ -351,6 +443,9 @@ impl Shard {
         calls.extend(self.deployments.follow());
         calls.extend(self.standalones.follow());
         self.proposer.follow(calls);
+        self.held_back = HeldBack::default();
+        self.takeover = Default::default();
+        self.released.clear();
         self.unseen.clear();
     }
 }

@@ -40,6 +40,16 @@ use crate::{
 pub struct MemoryTables {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     pub limits: Arc<Limits>,
+    pub written: Written,
+}
+
+/// What has been written so far, in whatever order.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Written {
+    pub rows: usize,
+    /// Of keys and values.
+    pub bytes: usize,
+    pub removed: usize,
 }
 
 impl MemoryTables {
@@ -112,6 +122,18 @@ impl MemoryTables {
         &self.rows
     }
 
+    fn write(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.written.rows += 1;
+        self.written.bytes += key.len() + value.len();
+        self.rows.insert(key, value);
+    }
+
+    fn write_new(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        // The tables would keep the older one when this is removed.
+        assert!(!self.rows.contains_key(&key), "a new row is there already: {}", key.escape_ascii());
+        self.write(key, value);
+    }
+
     fn range(&self, from: Vec<u8>, to: Vec<u8>) -> impl Iterator<Item = &Vec<u8>> {
         self.rows.range(from..to).map(|(key, _)| key)
     }
@@ -127,21 +149,31 @@ impl Rows for MemoryTables {
     }
 
     fn put_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
-        self.rows.insert(key, state.encode());
+        self.write(key, state.encode());
+    }
+
+    fn put_new_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
+        self.write_new(key, state.encode());
     }
 
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.rows.insert(key, value);
+        self.write(key, value);
+    }
+
+    fn put_new(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.write_new(key, value);
     }
 
     fn delete(&mut self, key: Vec<u8>) {
+        // The tables note the removal of a row that is not there, too.
+        self.written.removed += 1;
         self.rows.remove(&key);
     }
 
     fn delete_range(&mut self, from: Vec<u8>, to: Vec<u8>) {
         let keys: Vec<Vec<u8>> = self.range(from, to).cloned().collect();
         for key in keys {
-            self.rows.remove(&key);
+            self.delete(key);
         }
     }
 

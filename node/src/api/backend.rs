@@ -32,6 +32,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
+use crate::base::time_skipping::TimeSkipping;
+
 mod words;
 
 pub use words::{Choice, DEFAULT_NAMESPACE, NexusAnswered, QueueSeen, WorkerPage};
@@ -43,6 +45,16 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Where a workflow id, or a task queue's name, lives now. It does not wait for a leader.
     fn locate(&self, namespace_id: &str, key: &str) -> Place;
+
+    /// Whether a new cluster has what it begins with, and if not, what is missing.
+    fn has_begun(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// The clock of a server for tests, which clients may lock.
+    fn time_skipping(&self) -> Option<&TimeSkipping> {
+        None
+    }
 
     /// Whether the disks are so full that no new work is taken.
     fn is_short_of_room(&self) -> bool {
@@ -60,6 +72,9 @@ pub trait Backend: Send + Sync + 'static {
 
     /// A deployment as this node knows it.
     fn deployment(&self, key: &DeploymentKey) -> Option<Arc<DeploymentState>>;
+
+    /// Resolves when new tasks go where a deployment's routing wants them, whichever node they pass.
+    async fn in_force(&self, key: &DeploymentKey);
 
     /// How many deployments of a namespace this node knows.
     fn deployments(&self, namespace_id: &str) -> usize;

@@ -239,3 +239,12 @@ fn document(packed: &[u8], content_type: &'static str) -> Response<Body> {
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
+
+/// Reads a message of the API from its JSON, as the official tools export it.
+pub fn message_of_json<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M, String> {
+    let kind = routes::POOL.get_message_by_name(&M::full_name()).ok_or("not a message of the API")?;
+    let options = prost_reflect::DeserializeOptions::new().deny_unknown_fields(false);
+    let mut json = serde_json::Deserializer::from_str(text);
+    let message = prost_reflect::DynamicMessage::deserialize_with_options(kind, &mut json, &options);
+    message.map_err(|error| error.to_string())?.transcode_to().map_err(|error| error.to_string())
+}

@@ -26,6 +26,8 @@ pub(crate) mod standalone;
 pub(crate) mod start;
 pub(crate) mod system;
 pub(crate) mod task_queue;
+pub(crate) mod test_service;
+pub(crate) mod time_skipping;
 pub(crate) mod update;
 pub(crate) mod update_with_start;
 pub(crate) mod versioning;

@@ -311,6 +311,8 @@ impl Backend for Fake {
         None
     }
 
+    async fn in_force(&self, _key: &DeploymentKey) {}
+
     fn deployments(&self, _namespace_id: &str) -> usize {
         0
     }

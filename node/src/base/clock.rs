@@ -40,6 +40,8 @@ struct Given {
     /// What it was at `origin`.
     at_origin: AtomicI64,
     latest: AtomicI64,
+    /// How much time was skipped, on a server for tests.
+    skipped: AtomicI64,
     /// Nothing speaks against this time, so it may be a reason to delete something.
     is_certain: AtomicBool,
 }
@@ -52,6 +54,7 @@ impl Default for Clock {
                 origin: Instant::now(),
                 at_origin: at_origin.into(),
                 latest: at_origin.into(),
+                skipped: 0.into(),
                 is_certain: true.into(),
             }),
         }
@@ -71,13 +74,20 @@ impl Clock {
     /// The time of day as the engine has it.
     pub fn time(&self) -> Time {
         let given = &*self.given;
-        let now = self.passed() + given.at_origin.load(Ordering::Relaxed);
+        let now =
+            self.passed() + given.at_origin.load(Ordering::Relaxed) + given.skipped.load(Ordering::Relaxed);
         Time(given.latest.fetch_max(now, Ordering::Relaxed).max(now))
     }
 
     /// Whether the time may be a reason to delete something.
     pub fn is_certain(&self) -> bool {
         self.given.is_certain.load(Ordering::Relaxed)
+    }
+
+    /// Jumps forward to a moment. For servers in tests alone: machines do not follow.
+    pub(crate) fn skip_to(&self, at: Time) {
+        let missing = at.0.saturating_sub(self.time().0).max(0);
+        self.given.skipped.fetch_add(missing, Ordering::Relaxed);
     }
 
     /// What the machine's clock says, for other nodes to compare.

@@ -7,12 +7,19 @@
 //! Without `--data-dir` the data is in a folder below the system's folder for temporary files and goes
 //! when the command ends; with it, the data stays.
 
-use std::path::{Path, PathBuf};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
+use everlog_proto::api::enums::v1::IndexedValueType;
 
+use crate::api::backend::DEFAULT_NAMESPACE;
 use crate::base::config::{self, Config, LogFormat, Member};
+use crate::base::time_skipping::Skips;
 use crate::cli::{run_node, runtime, signalled, start_log, stdin_ended};
+use crate::shells::{cluster::Founding, everlog::Everlog, time_skipping::TestClock};
 
 mod children;
 mod data_dir;
@@ -29,6 +36,9 @@ pub struct Options {
     /// The port of the public API; the next nodes get the next ports.
     #[arg(long, default_value_t = 7233)]
     port: u16,
+    /// The address that all ports are at.
+    #[arg(long, default_value_t = Ipv4Addr::LOCALHOST.into())]
+    ip: IpAddr,
     /// The port where nodes talk to each other; 100 above `--port` if not given.
     #[arg(long)]
     peer_port: Option<u16>,
@@ -50,6 +60,19 @@ pub struct Options {
     /// How many nodes to run.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
     nodes: u16,
+    /// Skip the time in which nobody does anything, for tests: clients lock and unlock that through the API's
+    /// `TestService`.
+    #[arg(long, conflicts_with_all = ["nodes", "data_dir"])]
+    time_skipping: bool,
+    /// Skip time from the start, not only when a client unlocks that.
+    #[arg(long, requires = "time_skipping")]
+    unlocked: bool,
+    /// A namespace to begin with, beside `default`; may be repeated.
+    #[arg(long, conflicts_with = "nodes")]
+    namespace: Vec<String>,
+    /// A search attribute of these namespaces, as in `Customer=Keyword`; may be repeated.
+    #[arg(long, value_name = "NAME=TYPE", value_parser = search_attribute, conflicts_with = "nodes")]
+    search_attribute: Vec<(String, i32)>,
     /// Leave a node that died dead.
     #[arg(long)]
     no_restart: bool,
@@ -69,16 +92,51 @@ pub struct Options {
     stop_on_stdin_end: bool,
 }
 
+impl Options {
+    fn founding(&self) -> Founding {
+        let mut founding = Founding::default();
+        founding.search_attributes.extend(self.search_attribute.iter().cloned());
+        let others = self.namespace.iter().filter(|name| *name != DEFAULT_NAMESPACE);
+        founding.namespaces.extend(others.cloned());
+        founding
+    }
+}
+
+fn search_attribute(text: &str) -> Result<(String, i32), String> {
+    let (name, kind) = text.split_once('=').ok_or("must be NAME=TYPE, as in Customer=Keyword")?;
+    let kinds = [
+        IndexedValueType::Text,
+        IndexedValueType::Keyword,
+        IndexedValueType::Int,
+        IndexedValueType::Double,
+        IndexedValueType::Bool,
+        IndexedValueType::Datetime,
+        IndexedValueType::KeywordList,
+    ];
+    let is_meant = |known: &IndexedValueType| {
+        let known = known.as_str_name().trim_start_matches("INDEXED_VALUE_TYPE_").replace('_', "");
+        known.eq_ignore_ascii_case(kind)
+    };
+    let kind = kinds.into_iter().find(is_meant);
+    let kind = kind.ok_or("the type must be Text, Keyword, Int, Double, Bool, Datetime or KeywordList")?;
+    Ok((name.to_owned(), kind as i32))
+}
+
 pub(crate) fn run(options: Options) -> anyhow::Result<()> {
     let data = DataDir::choose(options.data_dir.as_deref(), &format!("dev-{}", options.port))?;
     let configs = configs(&options, data.path())?;
     if let [config] = configs.as_slice() {
         start_log(&config.log)?;
+        let mut application = Everlog::default().with_founding(options.founding());
+        if options.time_skipping {
+            let skips = if options.unlocked { Skips::Always } else { Skips::Unlocked };
+            application = application.with_time_skipping(TestClock::new(skips));
+        }
         say!("node 1 pid {} {} data {}", std::process::id(), ports(config), config.data_dir.display());
         return runtime()?.block_on(async {
             let watch = children::announce_ready(vec![config.peer.listen]);
             tokio::select! {
-                ran = run_node(config.clone(), stopped(options.stop_on_stdin_end)) => ran,
+                ran = run_node(config.clone(), application, stopped(options.stop_on_stdin_end)) => ran,
                 never = watch => never,
             }
         });
@@ -115,7 +173,12 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
             .and_then(|first| first.checked_add(node))
             .ok_or_else(|| anyhow::anyhow!("port {} leaves no room for the others", options.port))
     };
-    let address = |port: u16| std::net::SocketAddr::from(([127, 0, 0, 1], port));
+    let address = |port: u16| SocketAddr::new(options.ip, port);
+    // Others have to know it before it is listened on.
+    let chosen = |port: u16| match port {
+        0 => std::net::TcpListener::bind(address(0)).and_then(|port| port.local_addr()),
+        port => Ok(address(port)),
+    };
     let mut members = Vec::new();
     for node in 0..options.nodes {
         members.push(Member {
@@ -134,13 +197,13 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         config.data_dir =
             if options.nodes == 1 { data.to_owned() } else { data.join(format!("node-{}", node + 1)) };
         config.api.listen = address(port(None, 0, node)?);
-        config.api.http_listen = Some(address(port(options.http_port, HTTP_PORT_STEP, node)?));
+        config.api.http_listen = Some(chosen(port(options.http_port, HTTP_PORT_STEP, node)?)?);
         if let Some(ui_port) = options.ui_port {
             config.ui.listen = Some(address(port(Some(ui_port), 0, node)?));
             config.ui.assets = std::path::absolute(options.ui_assets.clone().unwrap_or_default())?;
         }
-        config.peer.listen = address(port(options.peer_port, PORT_STEP, node)?);
-        config.metrics.listen = address(port(options.metrics_port, 2 * PORT_STEP, node)?);
+        config.peer.listen = chosen(port(options.peer_port, PORT_STEP, node)?)?;
+        config.metrics.listen = chosen(port(options.metrics_port, 2 * PORT_STEP, node)?)?;
         // Nobody develops against a node for its power cuts.
         config.store.unsafe_tables = true;
         config.log = config::Log { format: options.log_format, level: options.log_level.clone() };

@@ -55,7 +55,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
                 () = stdin_ended(), if stop_on_stdin_end => {}
             }
         };
-        run_node(config, stop).await
+        run_node(config, Everlog::default(), stop).await
     });
     // What still waits for a disk that hangs is not waited for.
     runtime.shutdown_background();
@@ -63,7 +63,11 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
 }
 
 /// Runs a node until it is told to stop, and logs where it can be reached.
-pub(crate) async fn run_node(config: Config, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
+pub(crate) async fn run_node(
+    config: Config,
+    application: Everlog,
+    stop: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
     let up = |node: &host::Node, addresses: &host::Addresses| {
         tracing::info!(
             node = node.identity.node_id,
@@ -77,7 +81,7 @@ pub(crate) async fn run_node(config: Config, stop: impl Future<Output = ()>) -> 
             "node started"
         );
     };
-    host::run(config, Arc::new(Everlog::default()), up, stop).await?;
+    host::run(config, Arc::new(application), up, stop).await?;
     tracing::info!("node stopped");
     Ok(())
 }

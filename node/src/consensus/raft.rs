@@ -29,6 +29,7 @@ mod give_way;
 mod group;
 mod inbox;
 mod network;
+mod pipeline;
 mod propose;
 mod purge;
 mod recovery;

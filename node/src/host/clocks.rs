@@ -55,8 +55,15 @@ struct Of {
     peer: u64,
 }
 
-/// Compares the clocks for ever.
-pub async fn compare(clock: Clock, groups: Groups, peers: Peers, fitness: Fitness, metrics: &Metrics) {
+/// Compares the clocks for ever. The cluster has `configured` members, as long as the groups know of none.
+pub async fn compare(
+    clock: Clock,
+    groups: Groups,
+    configured: usize,
+    peers: Peers,
+    fitness: Fitness,
+    metrics: &Metrics,
+) {
     let offsets = Family::<Of, Gauge<f64, AtomicU64>>::default();
     let help = "Seconds by which a peer's clock is ahead of this node's";
     metrics.register(|registry| registry.register("clock_offset_seconds", help, offsets.clone()));
@@ -77,7 +84,9 @@ pub async fn compare(clock: Clock, groups: Groups, peers: Peers, fitness: Fitnes
             offsets.get_or_create(&Of { peer: *peer }).set(reading(heard).ahead as f64 / 1e9);
         }
         let others: Vec<Reading> = heard.values().map(reading).collect();
-        steering.look(&clock, ours, &others, members.len().max(1), &fitness);
+        // A member with an empty folder is not alone, and must not settle on its own clock.
+        let members = if members.is_empty() { configured.max(1) } else { members.len() };
+        steering.look(&clock, ours, &others, members, &fitness);
         tokio::time::sleep(if steering.is_settled { LOOK_EVERY } else { FIRST_LOOK_EVERY }).await;
     }
 }

@@ -24,7 +24,7 @@ use everlog_engine::{
 use everlog_raft_store::{Payload, Tables};
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use crate::{
     base::metrics::Metrics,
@@ -34,6 +34,9 @@ use crate::{
     },
 };
 
+/// How long an order waits for its shard to have a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node may take to apply what an operator wanted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -259,9 +262,15 @@ fn orders(router: &Router, action: Action, named: &Named) -> Result<Vec<Order>, 
 /// Past the shard's own task, which may hang with this very subject.
 async fn carry_out(router: &Router, order: Order) -> Result<(), Reject> {
     let shard = router.cluster().borrow().shard_of(order.subject().slot()).unwrap_or_default();
-    let NodeReply::Index(index) = messages::send(router, shard, NodeMessage::Order { shard, order }).await?
-    else {
-        return Err(misfit());
+    let deadline = Instant::now() + LEADER_TIMEOUT;
+    let index = loop {
+        match messages::send(router, shard, NodeMessage::Order { shard, order: order.clone() }).await {
+            Ok(NodeReply::Index(index)) => break index,
+            Ok(_) => return Err(misfit()),
+            // The leader changes. An order that arrives twice takes effect once.
+            Err(Reject::Unavailable(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(reject) => return Err(reject),
+        }
     };
     // Whoever asked wants to see it at once, here.
     let group = router.groups().get(u64::from(shard)).map_err(|_| no_leader())?;

@@ -39,6 +39,7 @@ use crate::{
         NexusAnswered, OperationPage, Place, Poll, QueueSeen, SchedulePage, SearchAttributesChange,
         WorkerPage, WorkerShutdown, WorkflowPage,
     },
+    base::time_skipping::TimeSkipping,
     host::Node,
     shells::{
         cluster,
@@ -56,6 +57,8 @@ pub struct NodeBackend {
     pub node: Node,
     pub router: Router,
     pub queues: QueuesHandle,
+    pub time: Option<Arc<TimeSkipping>>,
+    pub has_begun: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 
 impl NodeBackend {
@@ -157,6 +160,14 @@ impl Backend for NodeBackend {
         }
     }
 
+    fn has_begun(&self) -> Result<(), String> {
+        (self.has_begun)()
+    }
+
+    fn time_skipping(&self) -> Option<&TimeSkipping> {
+        self.time.as_deref()
+    }
+
     fn is_short_of_room(&self) -> bool {
         self.node.disk_space.is_short()
     }
@@ -175,6 +186,10 @@ impl Backend for NodeBackend {
 
     fn deployment(&self, key: &DeploymentKey) -> Option<Arc<DeploymentState>> {
         self.router.deployments().read().get(key).cloned()
+    }
+
+    async fn in_force(&self, key: &DeploymentKey) {
+        deployments::in_force(&self.router, key).await;
     }
 
     fn deployments(&self, namespace_id: &str) -> usize {

@@ -3,11 +3,11 @@
 //! A change is decided by the leader of shard 0 on what it has applied, one change at a time, and goes
 //! through that shard's log. Every node applies it and so follows.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use everlog_engine::{
     base::{codec::Proto, limits::Limits, reject::Reject, stamp::Stamp},
-    cluster::{self, Reply, Request},
+    cluster::{self, Cluster, Reply, Request},
 };
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
 use everlog_raft_store::Payload;
@@ -28,6 +28,9 @@ const DEFAULT_RETENTION_HOURS: i64 = 24;
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a node may take to apply what the leader of shard 0 has told it of.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Who can't make what a cluster begins with tries again after this.
+const FOUND_PAUSE: Duration = Duration::from_millis(50);
 
 /// Decides a change, here or at the leader of shard 0.
 pub async fn decide(router: &Router, request: Request) -> Result<Reply, Reject> {
@@ -101,31 +104,67 @@ pub async fn refresh(router: &Router) -> Result<(), Reject> {
     tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.map_err(|_| unavailable())
 }
 
-/// Registers the default namespace, once, as soon as this node leads shard 0.
-pub async fn ensure_default_namespace(router: Router) {
+/// What there is in a new cluster before anybody has asked for anything.
+#[derive(Clone, Debug)]
+pub struct Founding {
+    pub namespaces: Vec<String>,
+    /// Of each of them, with the API's `IndexedValueType`.
+    pub search_attributes: BTreeMap<String, i32>,
+}
+
+impl Default for Founding {
+    fn default() -> Founding {
+        Founding { namespaces: vec![DEFAULT_NAMESPACE.to_owned()], search_attributes: BTreeMap::new() }
+    }
+}
+
+impl Founding {
+    /// The first thing that is missing.
+    fn next(&self, cluster: &Cluster) -> Option<Request> {
+        self.namespaces.iter().find_map(|name| {
+            let Ok(namespace) = cluster.namespace(name) else {
+                let request = RegisterNamespaceRequest {
+                    namespace: name.clone(),
+                    workflow_execution_retention_period: Some(prost_types::Duration {
+                        seconds: DEFAULT_RETENTION_HOURS * 60 * 60,
+                        nanos: 0,
+                    }),
+                    ..Default::default()
+                };
+                return Some(Request::RegisterNamespace(Proto(request)));
+            };
+            let known = namespace.custom_attributes();
+            let is_complete = self.search_attributes.keys().all(|name| known.contains_key(name));
+            let attributes = self.search_attributes.clone();
+            (!is_complete).then(|| Request::AddSearchAttributes { namespace: name.clone(), attributes })
+        })
+    }
+
+    pub fn is_complete(&self, cluster: &Cluster) -> bool {
+        self.next(cluster).is_none()
+    }
+}
+
+/// Makes what a new cluster begins with, as soon as this node leads shard 0.
+pub async fn found(router: Router, founding: Founding) {
     let Ok(group) = router.groups().get(u64::from(CLUSTER_SHARD)) else { return };
     let mut leadership = group.leadership();
     loop {
         let leads = leadership.borrow_and_update().is_me;
-        if leads && router.cluster().borrow().namespace(DEFAULT_NAMESPACE).is_err() {
-            let request = RegisterNamespaceRequest {
-                namespace: DEFAULT_NAMESPACE.into(),
-                workflow_execution_retention_period: Some(prost_types::Duration {
-                    seconds: DEFAULT_RETENTION_HOURS * 60 * 60,
-                    nanos: 0,
-                }),
-                ..Default::default()
-            };
-            match decide_here(&router, Request::RegisterNamespace(Proto(request))).await {
+        let missing = founding.next(&router.cluster().borrow()).filter(|_| leads);
+        if let Some(request) = missing {
+            match decide_here(&router, request).await {
                 Ok(_) | Err(Reject::NamespaceAlreadyExists(_)) => {}
+                Err(Reject::Unavailable(why)) => {
+                    tracing::debug!(why, "a new cluster lacks something to begin with");
+                    tokio::time::sleep(FOUND_PAUSE).await;
+                }
                 Err(error) => {
-                    tracing::debug!(?error, "the default namespace could not be registered yet");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                    continue;
+                    tracing::error!(?error, "what the cluster is to begin with can't be made");
+                    return;
                 }
             }
-        }
-        if leadership.changed().await.is_err() {
+        } else if leadership.changed().await.is_err() {
             return;
         }
     }

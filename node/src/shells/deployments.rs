@@ -11,6 +11,7 @@ use std::{
 };
 
 use everlog_engine::{
+    base::fairness::PRIORITY_DEFAULT,
     base::{
         codec::{CodecError, Proto},
         key::SLOTS,
@@ -24,7 +25,7 @@ use everlog_engine::{
         request::{DeploymentRequest, DrainageTimes},
         state::PolledQueue,
     },
-    queue::{PRIORITY_DEFAULT, QueueKey, QueueKind},
+    queue::{QueueKey, QueueKind},
 };
 use everlog_proto::api::{
     enums::v1::{TaskQueueType, VersionDrainageStatus},
@@ -44,6 +45,8 @@ use crate::{
 
 /// How "never" reads in the real server's answer: the first moment of the year 1.
 const GO_ZERO_TIME: prost_types::Timestamp = prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
+/// How long a change of versions waits for a node that has not heard of it. A live one needs some milliseconds.
+const IN_FORCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a node looks for versions that have drained.
 const DRAINAGE_LOOKED_EVERY: Duration = Duration::from_secs(1);
 
@@ -74,6 +77,16 @@ impl Deployments {
     pub fn put(&self, state: &Arc<DeploymentState>) {
         self.directory.write().unwrap_or_else(std::sync::PoisonError::into_inner).put(state);
         self.changes.send_replace(());
+    }
+
+    /// Resolves when this node sends new tasks where this revision of a deployment's routing wants them.
+    async fn follows(&self, key: &DeploymentKey, revision: i64) {
+        let mut changes = self.changes();
+        while self.revision(key) < revision && changes.changed().await.is_ok() {}
+    }
+
+    fn revision(&self, key: &DeploymentKey) -> i64 {
+        self.read().get(key).map_or(0, |state| state.head.routing.revision)
     }
 
     /// Reads the deployments of these slots from the tables: after a start, or a snapshot.
@@ -135,6 +148,32 @@ pub async fn tell_here(
     request: DeploymentRequest,
 ) -> Result<(), Reject> {
     router.call((key, request)).await.map(|_| ())
+}
+
+/// Resolves when all nodes that answer follow the routing that this node knows, so that whoever has changed it finds
+/// every later task where it belongs. Any node may be the home of the deployment's queues.
+pub async fn in_force(router: &Router, key: &DeploymentKey) {
+    let revision = router.deployments().revision(key);
+    let others = router.peers().known().into_iter().map(|(node, _)| async move {
+        let message = NodeMessage::Follow { key: key.clone(), revision };
+        if let Err(reject) = messages::send_to_within(router, node, message, IN_FORCE_TIMEOUT).await {
+            tracing::warn!(
+                node,
+                deployment = key.name(),
+                ?reject,
+                "this node may not follow new versions yet"
+            );
+        }
+    });
+    futures::future::join_all(others).await;
+}
+
+/// Resolves when this node follows the routing, too.
+pub async fn follow_here(router: &Router, key: &DeploymentKey, revision: i64) -> Result<(), Reject> {
+    let follows = router.deployments().follows(key, revision);
+    tokio::time::timeout(IN_FORCE_TIMEOUT, follows)
+        .await
+        .map_err(|_| Reject::Unavailable("this node has not applied the deployment's change yet".into()))
 }
 
 pub async fn seen(
@@ -299,4 +338,33 @@ async fn count_pinned(router: &Router, namespace_id: &str, version: &WorkerVersi
 
 fn no_leader() -> Reject {
     Reject::Unavailable("the leader of this deployment's shard is being replaced, please retry".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_engine::deployment::state::Head;
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    fn routed(version: u64, revision: i64) -> Arc<DeploymentState> {
+        let mut head = Head::default();
+        head.routing.revision = revision;
+        let key = DeploymentKey::new("namespace", "payments");
+        Arc::new(DeploymentState { key, version, head, versions: Default::default(), deleted: false })
+    }
+
+    #[test]
+    fn a_node_follows_what_it_has_applied() {
+        let deployments = Deployments::default();
+        let key = DeploymentKey::new("namespace", "payments");
+        deployments.put(&routed(1, 1));
+        assert_eq!(deployments.follows(&key, 1).now_or_never(), Some(()));
+        let mut follows = Box::pin(deployments.follows(&key, 3));
+        assert_eq!(follows.as_mut().now_or_never(), None);
+        deployments.put(&routed(2, 2));
+        assert_eq!(follows.as_mut().now_or_never(), None, "an earlier change");
+        deployments.put(&routed(3, 3));
+        assert_eq!(follows.now_or_never(), Some(()));
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use everlog_engine::base::time::DURATION_MAX;
 use everlog_raft_store::Machine;
 use futures::FutureExt as _;
 use tokio::task::JoinHandle;
@@ -18,13 +19,16 @@ use crate::{
     host::{Application, Node, Services},
     shells::{
         backend::NodeBackend,
-        batches, cluster, deployments,
+        batches,
+        cluster::{self, Founding},
+        deployments,
         machine::{ClusterView, StateMachine},
         messages::{self, NodeMessage, NodeReply},
         messenger::Messenger,
         queue,
         router::Router,
         shard::{self, Environment, NodeWorld},
+        time_skipping::{self, TestClock},
     },
 };
 
@@ -32,17 +36,34 @@ use crate::{
 #[derive(Default)]
 pub struct Everlog {
     machine: OnceLock<Arc<StateMachine>>,
+    /// Given for a server whose clock skips time.
+    test_clock: Option<TestClock>,
+    founding: Founding,
 }
 
 impl Everlog {
+    /// For tests: time is skipped while nobody works.
+    pub fn with_time_skipping(self, clock: TestClock) -> Everlog {
+        Everlog { test_clock: Some(clock), ..self }
+    }
+
+    pub fn with_founding(self, founding: Founding) -> Everlog {
+        Everlog { founding, ..self }
+    }
+
     fn state_machine(&self, config: &Config) -> Arc<StateMachine> {
-        self.machine.get_or_init(|| Arc::new(StateMachine::new(config.raft.shards as u16))).clone()
+        let machine = || Arc::new(StateMachine::new(config.raft.shards as u16, self.test_clock.clone()));
+        self.machine.get_or_init(machine).clone()
     }
 }
 
 impl Application for Everlog {
     fn check(&self, config: &Config) -> anyhow::Result<Vec<String>> {
         Ok(dynamic_config(config)?.1)
+    }
+
+    fn clock(&self) -> Clock {
+        self.test_clock.as_ref().map_or_else(Clock::default, |clock| clock.time().clock().clone())
     }
 
     fn machine(&self, config: &Config) -> Arc<dyn Machine> {
@@ -54,7 +75,8 @@ impl Application for Everlog {
         let machine = self.state_machine(&node.config);
         machine.load(&tables)?;
         let view = machine.cluster();
-        node.health.check("namespaces", has_begun(view.clone()));
+        let has_begun = has_begun(view.clone(), self.founding.clone());
+        node.health.check("namespaces", has_begun.clone());
         let (dynamic, warnings) = dynamic_config(&node.config)?;
         for warning in warnings {
             tracing::warn!("{warning}");
@@ -69,9 +91,9 @@ impl Application for Everlog {
             node.clock.clone(),
             node.metrics.clone(),
         );
-        machine.register().report(&node.metrics);
+        machine.report(&node.metrics);
         let queues = queue::start(router.clone(), node.clock.clone());
-        let limits = limits_of(view.clone(), dynamic.clone(), node.clock.clone());
+        let limits = limits_of(view.clone(), dynamic.clone(), node.clock.clone(), self.test_clock.is_some());
         let messenger = Messenger::new(router.clone(), limits.clone());
         let world = NodeWorld { tables, limits };
         let slots = view.borrow().slots.clone();
@@ -99,7 +121,7 @@ impl Application for Everlog {
         tasks.extend([
             (
                 "what makes the first namespace",
-                tokio::spawn(cluster::ensure_default_namespace(router.clone())),
+                tokio::spawn(cluster::found(router.clone(), self.founding.clone())),
             ),
             (
                 "what watches deployments drain",
@@ -111,8 +133,18 @@ impl Application for Everlog {
                 tokio::spawn(batches::empty_deleted_namespaces(router.clone())),
             ),
         ]);
-        let backend =
-            Arc::new(NodeBackend { node: node.clone(), router: router.clone(), queues: queues.clone() });
+        let time = self.test_clock.as_ref().map(|clock| clock.time().clone());
+        if let Some(clock) = &self.test_clock {
+            let skip = time_skipping::skip(clock.clone(), node.groups.clone(), shards.clone());
+            tasks.push(("what skips time", tokio::spawn(skip)));
+        }
+        let backend = Arc::new(NodeBackend {
+            node: node.clone(),
+            router: router.clone(),
+            queues: queues.clone(),
+            time,
+            has_begun: Box::new(has_begun),
+        });
         let frontend = Frontend::new(backend, dynamic.clone(), Arc::new(ApiMetrics::new(&node.metrics)));
         Ok(Services {
             api: frontend.routes()?,
@@ -128,12 +160,15 @@ impl Application for Everlog {
     }
 }
 
-/// Whoever is told that a new cluster is ready uses its first namespace at once. Should all be deleted later, the
-/// node is as ready as before.
-fn has_begun(view: ClusterView) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
-    let has_begun = AtomicBool::new(false);
+/// Whoever is told that a new cluster is ready uses its first namespace at once. Should it be deleted later, the node
+/// is as ready as before.
+fn has_begun(
+    view: ClusterView,
+    founding: Founding,
+) -> impl Fn() -> Result<(), String> + Clone + Send + Sync + 'static {
+    let has_begun = Arc::new(AtomicBool::new(false));
     move || {
-        if !view.borrow().namespaces.is_empty() {
+        if !has_begun.load(Ordering::Relaxed) && founding.is_complete(&view.borrow()) {
             has_begun.store(true, Ordering::Relaxed);
         }
         match has_begun.load(Ordering::Relaxed) {
@@ -183,14 +218,22 @@ fn dynamic_config(config: &Config) -> anyhow::Result<(DynamicConfig, Vec<String>
 }
 
 /// The limits in force: what was configured for the namespace or for all of them, with the namespace's own
-/// retention. While the time is in doubt, nothing is deleted because of it.
-fn limits_of(view: ClusterView, dynamic: Arc<DynamicConfig>, clock: Clock) -> shard::LimitsOf {
+/// retention. While the time is in doubt, nothing is deleted because of it, nor ever where time is skipped.
+fn limits_of(
+    view: ClusterView,
+    dynamic: Arc<DynamicConfig>,
+    clock: Clock,
+    skips_time: bool,
+) -> shard::LimitsOf {
     Arc::new(move |namespace_id| {
         let cluster = view.borrow().clone();
         let mut limits = match cluster.namespace_by_id(namespace_id) {
             Ok(namespace) => dynamic.limits(&crate::shells::backend::shown(namespace)),
             Err(_) => Arc::default(),
         };
+        if skips_time {
+            Arc::make_mut(&mut limits).retention = DURATION_MAX;
+        }
         if !clock.is_certain() {
             Arc::make_mut(&mut limits).deletes_closed = false;
         }

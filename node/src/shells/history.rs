@@ -44,15 +44,14 @@ pub async fn read(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Ve
 /// The same from the tables of this node alone.
 pub async fn read_here(tables: &Tables, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
     catch_up(tables, run, read.to, CATCH_UP_TIMEOUT).await?;
+    let (start, number) = (rows::history_start(run), |event_id: i64| event_id.max(0) as u64);
+    let end = number(read.to.saturating_add(1));
     // The row that holds the first event may begin before it.
-    let first = tables
-        .scan_back(rows::history_key(run, 0), rows::history_key(run, read.from.saturating_add(1)))
-        .next()
-        .map_or_else(|| rows::history_key(run, read.from), |(key, _)| key);
-    let end = rows::history_key(run, read.to.saturating_add(1));
+    let before = tables.scan_numbered_back(&start, 0..number(read.from.saturating_add(1))).next();
+    let first = before.and_then(|(key, _)| rows::history_first_event(&key)).unwrap_or(read.from);
     let rows = match read.order {
-        Order::Forward => tables.scan(first, end),
-        Order::Backward => tables.scan_back(first, end),
+        Order::Forward => tables.scan_numbered(&start, number(first)..end),
+        Order::Backward => tables.scan_numbered_back(&start, number(first)..end),
     };
     let mut found = Vec::new();
     let mut bytes = 0;

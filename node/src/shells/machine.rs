@@ -4,6 +4,8 @@
 //! so its own apply needs no decoding; replicas fold the bytes. Both write the same rows. What does not fit is
 //! [set apart](everlog_engine::subject::apart), by all of them.
 
+mod written;
+
 use std::{
     any::Any,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
@@ -27,7 +29,11 @@ use everlog_engine::{
 use everlog_raft_store::{Batch, Deferred, KeyRange, Machine, Payload, Tables, Value};
 use tokio::sync::watch;
 
-use crate::shells::{apart::Register, deployments::Deployments};
+use crate::{
+    base::metrics::Metrics,
+    shells::{apart::Register, deployments::Deployments, time_skipping::TestClock},
+};
+use written::Written;
 
 /// The cluster's state, as this node has applied it.
 pub type ClusterView = watch::Receiver<Arc<Cluster>>;
@@ -40,10 +46,13 @@ pub struct StateMachine {
     tables: OnceLock<Tables>,
     deployments: Deployments,
     register: Register,
+    written: Written,
+    /// For a server whose clock skips time.
+    test_clock: Option<TestClock>,
 }
 
 impl StateMachine {
-    pub fn new(shards: u16) -> StateMachine {
+    pub fn new(shards: u16, test_clock: Option<TestClock>) -> StateMachine {
         let (cluster, _) = watch::channel(Arc::new(Cluster::initial(shards)));
         StateMachine {
             shards,
@@ -52,7 +61,14 @@ impl StateMachine {
             tables: OnceLock::new(),
             deployments: Deployments::default(),
             register: Register::new(shards),
+            written: Written::new(),
+            test_clock,
         }
+    }
+
+    pub fn report(&self, metrics: &Metrics) {
+        self.register.report(metrics);
+        self.written.report(metrics);
     }
 
     pub fn cluster(&self) -> ClusterView {
@@ -106,14 +122,21 @@ impl Machine for StateMachine {
                 let prepared =
                     payload.prepared.clone().and_then(|prepared| prepared.downcast::<Entry>().ok());
                 let is_apart = |subject: &Subject| self.register.get(shard, subject).is_some();
-                apart::apply(&mut BatchRows { batch }, place, bytes, prepared.as_deref(), is_apart)
+                let outcome =
+                    apart::apply(&mut self.rows(batch), place, bytes, prepared.as_deref(), is_apart);
+                if let Some(clock) = &self.test_clock
+                    && let Some(entry) = prepared.or_else(|| Entry::decode(bytes).ok().map(Arc::new))
+                {
+                    clock.applied(group, index, &entry, &self.rows(batch));
+                }
+                outcome
             }
             Some(&cluster::FACTS_KIND) => self.apply_cluster(place, bytes, batch),
             Some(&apart::ORDER_KIND) => match Order::decode(bytes) {
-                Ok(order) => apart::obey(&mut BatchRows { batch }, place, &order),
-                Err(error) => unreadable(place, error.to_string(), bytes, batch),
+                Ok(order) => apart::obey(&mut self.rows(batch), place, &order),
+                Err(error) => self.unreadable(place, error.to_string(), bytes, batch),
             },
-            _ => unreadable(place, "an entry of an unknown kind".to_owned(), bytes, batch),
+            _ => self.unreadable(place, "an entry of an unknown kind".to_owned(), bytes, batch),
         };
         for state in &outcome.deployments {
             self.deployments.put(state);
@@ -151,21 +174,25 @@ impl Machine for StateMachine {
     }
 }
 
-/// Notes an entry of which nobody can tell whom it is about.
-fn unreadable(place: Place, reason: String, bytes: &[u8], batch: &mut Batch) -> Outcome {
-    let apart = place.unreadable(Time(0), reason, bytes);
-    apart::set_apart(&mut BatchRows { batch }, &apart);
-    Outcome { set_apart: vec![apart], ..Outcome::default() }
-}
-
 impl StateMachine {
+    fn rows<'a>(&'a self, batch: &'a mut Batch) -> BatchRows<'a> {
+        BatchRows { batch, written: &self.written }
+    }
+
+    /// Notes an entry of which nobody can tell whom it is about.
+    fn unreadable(&self, place: Place, reason: String, bytes: &[u8], batch: &mut Batch) -> Outcome {
+        let apart = place.unreadable(Time(0), reason, bytes);
+        apart::set_apart(&mut self.rows(batch), &apart);
+        Outcome { set_apart: vec![apart], ..Outcome::default() }
+    }
+
     /// A fact that does not fit is passed over; the others are applied.
     fn apply_cluster(&self, place: Place, bytes: &[u8], batch: &mut Batch) -> Outcome {
         let known = self.loaded(batch.tables());
         let mut known = known.unwrap_or_else(|error| panic!("the cluster's rows are unreadable: {error}"));
         let frames = match cluster::fact_frames(bytes) {
             Ok(frames) => frames,
-            Err(error) => return unreadable(place, error.to_string(), bytes, batch),
+            Err(error) => return self.unreadable(place, error.to_string(), bytes, batch),
         };
         let mut outcome = Outcome::default();
         for frame in frames {
@@ -183,7 +210,9 @@ impl StateMachine {
                     }
                     known = Arc::new(cluster);
                 }
-                Err(reason) => outcome.set_apart.extend(unreadable(place, reason, frame, batch).set_apart),
+                Err(reason) => {
+                    outcome.set_apart.extend(self.unreadable(place, reason, frame, batch).set_apart)
+                }
             }
         }
         self.cluster.send_replace(known);
@@ -210,6 +239,7 @@ impl<S: StoredState> Deferred for Fresh<S> {
 
 struct BatchRows<'a> {
     batch: &'a mut Batch,
+    written: &'a Written,
 }
 
 impl Rows for BatchRows<'_> {
@@ -222,14 +252,22 @@ impl Rows for BatchRows<'_> {
     }
 
     fn put_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
+        self.written.count(&key, state.approximate_bytes());
         self.batch.put(key, Value::Deferred(Arc::new(Fresh(state))));
     }
 
+    fn put_new_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
+        self.written.count(&key, state.approximate_bytes());
+        self.batch.put_new(key, Value::Deferred(Arc::new(Fresh(state))));
+    }
+
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.written.count(&key, value.len());
         self.batch.put(key, Value::Bytes(value.into()));
     }
 
     fn put_new(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.written.count(&key, value.len());
         self.batch.put_new(key, Value::Bytes(value.into()));
     }
 
@@ -239,6 +277,10 @@ impl Rows for BatchRows<'_> {
 
     fn delete_range(&mut self, from: Vec<u8>, to: Vec<u8>) {
         self.batch.delete_range(from, to);
+    }
+
+    fn delete_numbered(&mut self, beginning: Vec<u8>) {
+        self.batch.delete_numbered(&beginning);
     }
 
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Vec<rows::Row> {

@@ -23,7 +23,7 @@ use everlog_engine::{
         standalone::{StandaloneKey, request::TakeStandaloneActivity},
     },
     schedule::ask::{Ask, Asked},
-    shard::OfferedTask,
+    shard::{NoRoom, OfferedTask},
     subject::{SubjectRequest, apart::Order},
     visibility::{Counts, Part},
     worker,
@@ -141,6 +141,13 @@ pub enum NodeMessage {
         run: RunKey,
         read: HistoryRead,
     },
+    /// A queue has no room for a task of a shard that the other node leads.
+    NoRoom(NoRoom),
+    /// Answered when the other node has applied this revision of a deployment's routing.
+    Follow {
+        key: DeploymentKey,
+        revision: i64,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -230,22 +237,13 @@ pub struct WireQueue {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WireTask {
     pub run: RunKey,
-    pub task: WireOffered,
+    pub task: OfferedTask,
     pub shard: u16,
     pub queued_at: Time,
     pub priority_key: i32,
     pub placement: Placement,
     pub fairness: Fairness,
     pub deadline: Option<Time>,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum WireOffered {
-    Workflow { scheduled_event_id: i64, attempt: i32, sticky: bool, stamp: u32 },
-    Activity { scheduled_event_id: i64, attempt: i32, stamp: u32 },
-    Query { id: u64, sticky: bool },
-    StandaloneActivity { attempt: i32, stamp: u32 },
-    Nexus { id: u64 },
 }
 
 impl NodeMessage {
@@ -258,22 +256,9 @@ impl NodeMessage {
     }
 
     pub fn offer(queue: &QueueKey, task: &Task) -> NodeMessage {
-        let offered = match task.key.task {
-            OfferedTask::Workflow { scheduled_event_id, attempt, sticky, stamp } => {
-                WireOffered::Workflow { scheduled_event_id, attempt, sticky, stamp }
-            }
-            OfferedTask::Activity { scheduled_event_id, attempt, stamp } => {
-                WireOffered::Activity { scheduled_event_id, attempt, stamp }
-            }
-            OfferedTask::Query { id, sticky } => WireOffered::Query { id, sticky },
-            OfferedTask::StandaloneActivity { attempt, stamp } => {
-                WireOffered::StandaloneActivity { attempt, stamp }
-            }
-            OfferedTask::Nexus { id } => WireOffered::Nexus { id },
-        };
         let task = WireTask {
             run: task.key.run.clone(),
-            task: offered,
+            task: task.key.task.clone(),
             shard: task.shard,
             queued_at: task.queued_at,
             priority_key: task.priority_key,
@@ -339,21 +324,8 @@ impl WireQueue {
 
 impl WireTask {
     pub fn task(self) -> Task {
-        let task = match self.task {
-            WireOffered::Workflow { scheduled_event_id, attempt, sticky, stamp } => {
-                OfferedTask::Workflow { scheduled_event_id, attempt, sticky, stamp }
-            }
-            WireOffered::Activity { scheduled_event_id, attempt, stamp } => {
-                OfferedTask::Activity { scheduled_event_id, attempt, stamp }
-            }
-            WireOffered::Query { id, sticky } => OfferedTask::Query { id, sticky },
-            WireOffered::StandaloneActivity { attempt, stamp } => {
-                OfferedTask::StandaloneActivity { attempt, stamp }
-            }
-            WireOffered::Nexus { id } => OfferedTask::Nexus { id },
-        };
         Task {
-            key: TaskKey { run: self.run, task },
+            key: TaskKey { run: self.run, task: self.task },
             shard: self.shard,
             queued_at: self.queued_at,
             priority_key: self.priority_key,

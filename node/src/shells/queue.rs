@@ -110,8 +110,14 @@ enum Message {
 /// A cheap handle to the queues of this node.
 #[derive(Clone)]
 pub struct QueuesHandle {
+    pub(super) router: Router,
+    pub(super) local: LocalQueues,
+}
+
+/// The part of the handle that the router keeps. With the whole it would keep itself, and the node's files, for ever.
+#[derive(Clone)]
+pub(super) struct LocalQueues {
     inbox: mpsc::Sender<Message>,
-    router: Router,
     next_poll: Arc<std::sync::atomic::AtomicU64>,
     remote: Arc<Semaphore>,
 }
@@ -119,9 +125,8 @@ pub struct QueuesHandle {
 /// Starts the task that owns the queues.
 pub fn start(router: Router, clock: Clock) -> QueuesHandle {
     let (sender, inbox) = mpsc::channel(INBOX_MAX);
-    let handle = QueuesHandle {
+    let local = LocalQueues {
         inbox: sender,
-        router: router.clone(),
         next_poll: Arc::default(),
         remote: Arc::new(Semaphore::new(REMOTE_CALLS_MAX)),
     };
@@ -129,12 +134,12 @@ pub fn start(router: Router, clock: Clock) -> QueuesHandle {
         queues: Queues::new(),
         polls: BTreeMap::new(),
         nexus: NexusRequests::default(),
-        router,
+        router: router.clone(),
         clock,
-        back: handle.inbox.clone(),
+        back: local.inbox.clone(),
     };
     tokio::spawn(shell.run(inbox));
-    handle
+    QueuesHandle { router, local }
 }
 
 impl QueuesHandle {
@@ -144,12 +149,12 @@ impl QueuesHandle {
         let (key, task) = Task::offered(shard, offer);
         match self.router.queue_home(&key) {
             Some(home) if home == self.router.me() => {
-                if self.inbox.try_send(Message::Offer { key, task }).is_err() {
+                if self.local.inbox.try_send(Message::Offer { key, task }).is_err() {
                     self.router.offer_refused(&run);
                 }
             }
             Some(home) => {
-                let Ok(permit) = self.remote.clone().try_acquire_owned() else {
+                let Ok(permit) = self.local.remote.clone().try_acquire_owned() else {
                     self.router.offer_refused(&run);
                     return;
                 };
@@ -167,15 +172,15 @@ impl QueuesHandle {
 
     /// A shard of another node owes a task, and the queue lives here.
     pub fn offered(&self, key: QueueKey, task: Task) -> bool {
-        self.inbox.try_send(Message::Offer { key, task }).is_ok()
+        self.local.inbox.try_send(Message::Offer { key, task }).is_ok()
     }
 
     /// Waits for a task. Dropping the future gives the place in the queue up.
     pub async fn poll(&self, key: QueueKey, mut poller: Poller) -> Polled {
-        poller.id = self.next_poll.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        poller.id = self.local.next_poll.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let (reply, answer) = oneshot::channel();
-        let guard = CancelOnDrop { id: poller.id, inbox: self.inbox.clone(), armed: true };
-        if self.inbox.try_send(Message::Poll { key, poller, reply }).is_err() {
+        let guard = CancelOnDrop { id: poller.id, inbox: self.local.inbox.clone(), armed: true };
+        if self.local.inbox.try_send(Message::Poll { key, poller, reply }).is_err() {
             return Polled::Refused;
         }
         let polled = answer.await.unwrap_or(Polled::Empty);
@@ -184,13 +189,13 @@ impl QueuesHandle {
     }
 
     pub fn shut_down_worker(&self, key: QueueKey, worker_instance_key: String) {
-        let _ = self.inbox.try_send(Message::ShutDownWorker { key, worker_instance_key });
+        let _ = self.local.inbox.try_send(Message::ShutDownWorker { key, worker_instance_key });
     }
 
     /// All versions of a queue together, or only the key's.
     pub async fn describe(&self, key: QueueKey, all_versions: bool) -> Option<Description> {
         let (reply, answer) = oneshot::channel();
-        self.inbox.send(Message::Describe { key, all_versions, reply }).await.ok()?;
+        self.local.inbox.send(Message::Describe { key, all_versions, reply }).await.ok()?;
         answer.await.ok().flatten()
     }
 
@@ -198,7 +203,7 @@ impl QueuesHandle {
     pub async fn dispatch_nexus(&self, dispatch: NexusDispatch) -> NexusAnswered {
         let within = dispatch.within;
         let (reply, answer) = oneshot::channel();
-        if self.inbox.try_send(Message::Nexus { dispatch: Box::new(dispatch), reply }).is_err() {
+        if self.local.inbox.try_send(Message::Nexus { dispatch: Box::new(dispatch), reply }).is_err() {
             return NexusAnswered::Moved;
         }
         match tokio::time::timeout(within, answer).await {
@@ -211,22 +216,22 @@ impl QueuesHandle {
     pub async fn answer_nexus(&self, id: u64, answered: NexusAnswered) -> bool {
         let (reply, answer) = oneshot::channel();
         let message = Message::AnswerNexus { id, answered: Box::new(answered), reply };
-        self.inbox.send(message).await.is_ok() && answer.await.unwrap_or(false)
+        self.local.inbox.send(message).await.is_ok() && answer.await.unwrap_or(false)
     }
 
     /// Queues may have another home now.
     pub fn moved(&self) {
-        let _ = self.inbox.try_send(Message::Moved);
+        let _ = self.local.inbox.try_send(Message::Moved);
     }
 
     /// Returns when the task of the queues is gone, which it is on a stop, or after a panic.
     pub async fn ended(&self) {
-        self.inbox.closed().await;
+        self.local.inbox.closed().await;
     }
 
     /// Ends all polls with empty answers.
     pub async fn drain(&self) {
-        let _ = self.inbox.send(Message::Drain).await;
+        let _ = self.local.inbox.send(Message::Drain).await;
     }
 }
 
@@ -371,6 +376,7 @@ impl Shell {
             Output::Match(matched) => self.take(matched),
             Output::PollerTimedOut { poller, .. } => self.answer(poller.id, Polled::Empty),
             Output::PollerRefused { poller, .. } => self.answer(poller.id, Polled::Refused),
+            Output::TaskRefused { queue, task, reason: Refusal::Full } => self.send_back(&queue, task),
             Output::TaskRefused { task, reason, .. } => self.refuse(task, reason),
         }
     }
@@ -415,6 +421,21 @@ impl Shell {
             }),
             None => self.handle(Message::Gone { matched: Box::new(matched) }),
         }
+    }
+
+    /// There is no room for a task: its shard keeps it back.
+    fn send_back(&mut self, queue: &QueueKey, task: Task) {
+        if let OfferedTask::Nexus { id } = task.key.task {
+            self.nexus.refuse(id, Refusal::Full);
+            return;
+        }
+        let (router, refusal) = (self.router.clone(), queue.has_no_room(task));
+        let workflow = &refusal.run.workflow;
+        let shard = router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
+        tokio::spawn(async move {
+            // If the shard does not hear of it, it repeats the offer by itself.
+            let _ = messages::send(&router, shard, NodeMessage::NoRoom(refusal)).await;
+        });
     }
 
     fn refuse(&mut self, task: Task, reason: Refusal) {

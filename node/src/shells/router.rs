@@ -15,6 +15,7 @@ use everlog_engine::{
     },
     queue::QueueKey,
     runs::reply::Reply,
+    shard::NoRoom,
     subject::SubjectRequest,
 };
 use everlog_raft_store::Tables;
@@ -27,7 +28,7 @@ use crate::{
         deployments::Deployments,
         machine::{ClusterView, StateMachine},
         messages::{NodeMessage, NodeReply},
-        queue::QueuesHandle,
+        queue::{LocalQueues, QueuesHandle},
         shard::ShardHandle,
         workers::WorkerRegistry,
     },
@@ -63,7 +64,7 @@ struct Inner {
     clock: Clock,
     metrics: Metrics,
     shards: OnceLock<Vec<ShardHandle>>,
-    queues: OnceLock<QueuesHandle>,
+    queues: OnceLock<LocalQueues>,
     workers: WorkerRegistry,
     deployments: Deployments,
     register: Register,
@@ -106,7 +107,7 @@ impl Router {
     /// Shards and queues know the router, so it hears of them after they have started.
     pub fn install(&self, shards: Vec<ShardHandle>, queues: QueuesHandle) {
         let _ = self.inner.shards.set(shards);
-        let _ = self.inner.queues.set(queues);
+        let _ = self.inner.queues.set(queues.local);
     }
 
     pub fn me(&self) -> u64 {
@@ -154,8 +155,8 @@ impl Router {
         &self.inner.peers
     }
 
-    pub fn queues(&self) -> Option<&QueuesHandle> {
-        self.inner.queues.get()
+    pub fn queues(&self) -> Option<QueuesHandle> {
+        Some(QueuesHandle { router: self.clone(), local: self.inner.queues.get()?.clone() })
     }
 
     pub fn shard_of(&self, namespace_id: &str, key: &str) -> u16 {
@@ -230,6 +231,14 @@ impl Router {
         let shard = self.shard_of(&run.workflow.namespace_id, &run.workflow.workflow_id);
         if let Some(shard) = self.shard(shard) {
             shard.offer_refused(run.clone());
+        }
+    }
+
+    /// A queue has no room for a task of a run of this node.
+    pub fn no_room(&self, refusal: NoRoom) {
+        let workflow = &refusal.run.workflow;
+        if let Some(shard) = self.shard(self.shard_of(&workflow.namespace_id, &workflow.workflow_id)) {
+            shard.no_room(refusal);
         }
     }
 }

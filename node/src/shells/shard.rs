@@ -22,7 +22,7 @@ use everlog_engine::{
     base::{key::RunKey, reject::Reject, time::Time},
     runs::reply::Reply,
     schedule::ask::Asked,
-    shard::{Call, Input, Offer, Output, Shard},
+    shard::{Call, Input, NoRoom, Offer, Output, Shard},
     subject::{Subject, SubjectRequest, entry::Entry},
 };
 use everlog_raft_store::Payload;
@@ -50,10 +50,25 @@ const RECOVERY_PAUSE: Duration = Duration::from_millis(100);
 const IDLE_WAKE: Duration = Duration::from_secs(60);
 
 enum Message {
-    Request { call: Call, request: SubjectRequest, reply: oneshot::Sender<Result<Reply, Reject>> },
-    Forget { call: Call, subject: Subject },
-    OfferRefused { run: RunKey },
+    Request {
+        call: Call,
+        request: SubjectRequest,
+        reply: oneshot::Sender<Result<Reply, Reject>>,
+    },
+    Forget {
+        call: Call,
+        subject: Subject,
+    },
+    OfferRefused {
+        run: RunKey,
+    },
+    NoRoom(NoRoom),
     QueuesMoved,
+    /// The clock has jumped.
+    Look,
+    IsBusy {
+        reply: oneshot::Sender<bool>,
+    },
 }
 
 /// A cheap handle to a shard of this node.
@@ -103,6 +118,23 @@ impl ShardHandle {
     pub fn offer_refused(&self, run: RunKey) {
         // A full inbox only delays the next offer, which comes by itself.
         let _ = self.inbox.try_send(Message::OfferRefused { run });
+    }
+
+    /// A queue has no room for a task.
+    pub fn no_room(&self, refusal: NoRoom) {
+        let _ = self.inbox.try_send(Message::NoRoom(refusal));
+    }
+
+    /// Time was skipped: something may be due.
+    pub fn look(&self) {
+        // A shard with a full inbox looks at the time anyway.
+        let _ = self.inbox.try_send(Message::Look);
+    }
+
+    /// Whether anything is under way that the tables do not tell of.
+    pub async fn is_busy(&self) -> bool {
+        let (reply, answer) = oneshot::channel();
+        self.inbox.try_send(Message::IsBusy { reply }).is_err() || answer.await.unwrap_or(true)
     }
 
     /// Returns when the shard's task is gone, which it is on a stop, or after a panic.
@@ -258,7 +290,14 @@ impl Shell {
                         Input::Forget { call, subject }
                     }
                     Message::OfferRefused { run } => Input::OfferRefused { run },
+                    Message::NoRoom(refusal) => Input::NoRoom(refusal),
                     Message::QueuesMoved => Input::QueuesMoved,
+                    Message::Look => continue,
+                    Message::IsBusy { reply } => {
+                        // Who has gone away does not skip time either.
+                        let _ = reply.send(self.shard.is_busy());
+                        continue;
+                    }
                 };
                 self.shard.handle(self.context.clock.time(), input, &self.context.world);
             }

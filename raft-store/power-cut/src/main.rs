@@ -1,9 +1,9 @@
-//! Cuts the power under the whole store on real files: its log, its journal, and sled.
+//! Cuts the power under the whole store on real files: its log, its sorted tables, and sled.
 //!
-//! A checkpoint is made while every write and sync of the process is recorded. Then the power goes, again and
-//! again, at another moment of it each time, also inside of a write: what no sync has covered is kept, torn or
-//! lost. The store must open on what is left, with all entries that were acknowledged, and its rows must be
-//! exactly those of one applied index.
+//! A checkpoint is made, and its rows are moved on into sled, while every write and sync of the process is recorded.
+//! Then the power goes, again and again, at another moment of it each time, also inside of a write: what no sync has
+//! covered is kept, torn or lost. The store must open on what is left, with all entries that were acknowledged, and its
+//! rows must be exactly those of one applied index.
 //!
 //! The same cuts are made on a disk that keeps of sled's file whatever it likes. Some of them must be fatal, or
 //! these cuts would prove nothing; and each must be refused, rather than answered from tables that have lost
@@ -49,11 +49,15 @@ const CUTS: usize = 200;
 const CUTS_OF_A_CHECKPOINT: usize = 25;
 /// So many cuts are also made without the flag, of every checkpoint.
 const CUTS_WITHOUT_FLAG: usize = 25;
+/// Few of those do harm. If so many have done none, the cuts prove nothing.
+const HARMLESS_MAX: usize = 3_000;
 const KEYS: u32 = 12_000;
 const ROWS_OF_AN_ENTRY: u32 = 50;
 const ENTRIES_OF_A_CHECKPOINT: u64 = 120;
 const VALUE_BYTES_MAX: usize = 900;
+const GET_EVERY_ROWS: usize = 8;
 const SETTLE: Duration = Duration::from_millis(100);
+const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 
@@ -62,10 +66,10 @@ fn changes(index: u64) -> impl Iterator<Item = (Vec<u8>, Option<Bytes>)> {
     let mut random = StdRng::seed_from_u64(index);
     (0..ROWS_OF_AN_ENTRY).map(move |_| {
         let key = random.random_range(0..KEYS).wrapping_mul(2_654_435_761).to_be_bytes().to_vec();
-        let value = random
-            .random_ratio(4, 5)
-            .then(|| vec![random.random(); random.random_range(60..VALUE_BYTES_MAX)]);
-        (key, value.map(Bytes::from))
+        // By chance, byte for byte, or pages would be compressed to next to nothing.
+        let mut value = vec![0; random.random_range(60..VALUE_BYTES_MAX)];
+        random.fill(&mut value[..]);
+        (key, random.random_ratio(4, 5).then(|| value.into()))
     })
 }
 
@@ -88,7 +92,12 @@ impl Machine for Changing {
 }
 
 fn open(folder: &Path) -> Result<(Store, LogStore, StateMachine), everlog_raft_store::Error> {
-    let checkpoint = CheckpointOptions { overlay_bytes_max: 1 << 30, every: Duration::from_secs(3600) };
+    let checkpoint = CheckpointOptions {
+        overlay_bytes_max: 1 << 30,
+        every: Duration::from_secs(3600),
+        sorted_bytes_max: 0,
+        ..CheckpointOptions::default()
+    };
     let mut options = Options { checkpoint, cache_bytes: 4 << 20, unsafe_tables: true, ..Options::default() };
     options.wal.segment_bytes = 1 << 20;
     let store = Store::open(folder, options)?;
@@ -131,6 +140,10 @@ async fn checkpoint(folder: &Path, rows: &mut Rows, next: &mut u64) -> Expected 
     *next += ENTRIES_OF_A_CHECKPOINT;
     let tables = store.tables();
     tokio::task::spawn_blocking(move || tables.checkpoint()).await.expect("no panic").expect("it is made");
+    while store.metrics().sorted_tables > 0 {
+        assert_eq!(store.trouble(), None);
+        std::thread::sleep(LOOK_EVERY);
+    }
     let recording = record::end();
     store.close().expect("it closes");
     Expected { rows: BTreeMap::from([before, (*next, rows.clone())]), recording }
@@ -162,15 +175,37 @@ async fn start(folder: &Path, expected: &Expected, acknowledged: u64) -> Found {
     let Some(rows) = expected.rows.get(&applied) else {
         return Found::Wrong(format!("the tables are at {applied}"));
     };
+    // A sorted table hides what is wrong below it, so the rows are read again when it has moved.
+    match read(&store, rows) {
+        Found::Whole if store.metrics().sorted_tables > 0 || store.metrics().settled_rows > 0 => {}
+        found => return found,
+    }
+    while store.metrics().sorted_tables > 0 {
+        if let Some(trouble) = store.trouble() {
+            return Found::Refused(trouble.why);
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+    read(&store, rows)
+}
+
+/// All rows by a scan, and some of each page by their keys.
+fn read(store: &Store, rows: &Rows) -> Found {
     let tables = store.tables();
     let found = catch_unwind(AssertUnwindSafe(|| {
-        tables.scan(vec![], vec![255; 5]).map(|(key, value)| (key, value.to_bytes())).collect::<Rows>()
+        let found: Rows =
+            tables.scan(vec![], vec![255; 5]).map(|(key, value)| (key, value.to_bytes())).collect();
+        if found != *rows {
+            return Found::Wrong(format!("{} rows of {}, or others", found.len(), rows.len()));
+        }
+        let differs =
+            |(key, value): &(&Vec<u8>, &Bytes)| tables.get(key).is_none_or(|it| it.to_bytes() != **value);
+        match rows.iter().step_by(GET_EVERY_ROWS).find(differs) {
+            Some((key, _)) => Found::Wrong(format!("a scan has row {key:?}, and its key finds another")),
+            None => Found::Whole,
+        }
     }));
-    match found {
-        Err(_) => Found::Refused("rows can't be read".to_owned()),
-        Ok(found) if found == *rows => Found::Whole,
-        Ok(found) => Found::Wrong(format!("{} rows of {}, or others", found.len(), rows.len())),
-    }
+    found.unwrap_or_else(|_| Found::Refused("rows can't be read".to_owned()))
 }
 
 fn work_folder() -> PathBuf {
@@ -193,16 +228,17 @@ async fn main() -> ExitCode {
 
     let mut random = StdRng::seed_from_u64(seed);
     let (mut rows, mut next) = (Rows::new(), 0);
-    let (mut whole, mut refused, mut wrong) = (0, 0, Vec::new());
+    let (mut whole, mut refused, mut harmless, mut wrong) = (0, 0, 0, Vec::new());
     // The first has nothing yet that could be lost.
     drop(checkpoint(&live, &mut rows, &mut next).await);
-    while whole < cuts && wrong.is_empty() {
+    let may_be_blind = |refused, harmless| cuts >= CUTS && refused == 0 && harmless < HARMLESS_MAX;
+    while wrong.is_empty() && (whole < cuts || may_be_blind(refused, harmless)) {
         let expected = checkpoint(&live, &mut rows, &mut next).await;
         let events = &expected.recording.events;
         for number in 0..CUTS_OF_A_CHECKPOINT + CUTS_WITHOUT_FLAG {
             let flag = if number < CUTS_OF_A_CHECKPOINT { Flag::Holds } else { Flag::Lies };
             // Rows are moved into sled at the end, and only then does it matter what becomes of its file.
-            let first = if flag == Flag::Holds { 0 } else { events.len() * 3 / 4 };
+            let first = if flag == Flag::Holds && number % 2 == 0 { 0 } else { events.len() * 3 / 4 };
             let at = random.random_range(first..=events.len());
             cut::leave(&expected.recording, at, flag, &mut random, &left);
             let told = events[..at].iter().rev().find_map(|event| match event {
@@ -212,7 +248,7 @@ async fn main() -> ExitCode {
             let acknowledged = told.unwrap_or(next - ENTRIES_OF_A_CHECKPOINT);
             match (flag, start(&left, &expected, acknowledged).await) {
                 (Flag::Holds, Found::Whole) => whole += 1,
-                (Flag::Lies, Found::Whole) => {}
+                (Flag::Lies, Found::Whole) => harmless += 1,
                 (Flag::Lies, Found::Refused(_)) => refused += 1,
                 (Flag::Holds, Found::Refused(why)) | (_, Found::Wrong(why)) => {
                     wrong.push(format!("event {at} of {}, the flag {flag:?}: {why}", events.len()));

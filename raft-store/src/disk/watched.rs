@@ -206,9 +206,4 @@ impl OrderedTable for WatchedTable {
         let _noted = self.waits.note("a sync", &self.folder);
         self.table.flush()
     }
-
-    /// Not noted: nobody waits for it.
-    fn rest(&self) -> Result<bool, Error> {
-        self.table.rest()
-    }
 }

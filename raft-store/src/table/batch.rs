@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Overlay, Tables, Value, Write, put_over};
+use super::{KeyRange, Overlay, Scan, Tables, Value, Write, put_over, scan::Sought};
 
 pub struct Batch {
     tables: Tables,
@@ -78,7 +78,17 @@ impl Batch {
         if from >= to {
             return;
         }
-        for (key, _) in self.tables.scan(from.clone(), to.clone()) {
+        self.delete_sought(KeyRange { from, to }.into());
+    }
+
+    /// Removes all rows whose keys are `beginning` and a number in eight bytes, and no others.
+    pub fn delete_numbered(&mut self, beginning: &[u8]) {
+        self.delete_sought(Sought::numbered(beginning, 0..u64::MAX));
+    }
+
+    fn delete_sought(&mut self, sought: Sought) {
+        let KeyRange { from, to } = sought.range.clone();
+        for (key, _) in Scan::new(self.tables.clone(), sought, false) {
             self.delete(key);
         }
         let written =

@@ -1,12 +1,10 @@
-//! Checkpoints: the overlay moves to the durable table, all of it or nothing.
+//! Checkpoints: the overlay becomes a sorted table on the disk.
 //!
 //! A thread of its own freezes the active overlay, waits until the log is durable as far as the rows reflect
-//! it, writes the rows to the [journal] and then, in small pieces, from there to the durable table.
-//! When that is synced, the log up to here may be purged. Applies and readers go on meanwhile; only when the
-//! next overlay has become twice as large as it should be do applies wait.
+//! it, and writes them in order into a new file. When that is there, the log up to here may be purged. Applies and
+//! readers go on meanwhile; only when the next overlay has become twice as large as it should be do applies wait.
 
 use std::{
-    borrow::Cow,
     collections::BTreeMap,
     sync::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError,
@@ -16,45 +14,50 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::{
-    Mark, Marks, OrderedTable, Overlay, Row, Tables, Value,
-    journal::{self, Journal, Moved},
-    pin::{Gate, Moving},
+    Frozen, KeyRange, Mark, Marks, OrderedTable, Overlay, Tables, Value,
+    merge::lay_over,
+    pin::Pins,
     scrub::Scrubber,
+    shelf::{NewFile, Shelf},
+    sstable::{About, SsTable},
 };
-use crate::{
-    Error, Trouble,
-    disk::Disk,
-    keys,
-    planted::{self, Bug},
-};
+use crate::{Error, Trouble, keys};
 
 /// How often the thread looks whether there is something to do.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long it waits after a failure that may pass.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// So long behind a checkpoint, with little to move since, the durable table may rest.
-const REST_AFTER: Duration = Duration::from_secs(5);
 /// Little is so small a part of what an overlay may have.
 const LITTLE_PART: usize = 16;
-/// So many bytes of rows are moved under one note of the journal.
-const STRETCH_BYTES: u64 = 1 << 20;
+/// With so many sorted tables compaction is far behind, and gets some time before there is another one. Not for ever:
+/// it may itself wait for room on the disk.
+const SORTED_TABLES_MANY: usize = 48;
+const BEHIND_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Applies wait when the active overlay is so many times as large as it should be.
 const STALL_FACTOR: usize = 2;
 
-/// When a checkpoint is made without being asked for.
+/// When a checkpoint is made without being asked for, and what becomes of it later.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckpointOptions {
     pub overlay_bytes_max: usize,
     pub every: Duration,
+    /// So many sorted tables of about the same size are made one.
+    pub tables_merged: usize,
+    /// When all sorted tables together have more, the rows of the oldest move into sled.
+    pub sorted_bytes_max: u64,
 }
 
 impl Default for CheckpointOptions {
     fn default() -> CheckpointOptions {
-        CheckpointOptions { overlay_bytes_max: 32 << 20, every: Duration::from_secs(60) }
+        CheckpointOptions {
+            overlay_bytes_max: 32 << 20,
+            every: Duration::from_secs(60),
+            tables_merged: 8,
+            sorted_bytes_max: 1 << 30,
+        }
     }
 }
 
@@ -64,13 +67,17 @@ pub(crate) struct CheckpointMetrics {
     pub(crate) failed: AtomicU64,
     pub(crate) rows: AtomicU64,
     pub(crate) bytes: AtomicU64,
+    /// Written by compaction.
+    pub(crate) merged_bytes: AtomicU64,
+    /// Moved into the durable table.
+    pub(crate) settled_rows: AtomicU64,
 }
 
 pub(super) struct Checkpoints {
     progress: Mutex<Progress>,
     wanted: Condvar,
     done: Condvar,
-    pub(super) gate: Gate,
+    pub(super) pins: Pins,
     active_bytes: AtomicUsize,
     active_bytes_max: usize,
     shrunk: Notify,
@@ -101,7 +108,7 @@ impl Checkpoints {
             progress: Mutex::new(Progress { durable: durable.clone(), ..Progress::default() }),
             wanted: Condvar::new(),
             done: Condvar::new(),
-            gate: Gate::default(),
+            pins: Pins::default(),
             active_bytes: AtomicUsize::new(0),
             active_bytes_max: overlay_bytes_max,
             shrunk: Notify::new(),
@@ -119,6 +126,18 @@ impl Checkpoints {
         if before < self.active_bytes_max && active_bytes >= self.active_bytes_max {
             self.wanted.notify_all();
         }
+    }
+
+    /// Waits for a while, or until a checkpoint is made.
+    pub(super) fn pause(&self, duration: Duration) {
+        let progress = self.lock();
+        if !progress.is_closing {
+            drop(self.done.wait_timeout(progress, duration).unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.lock().is_closing
     }
 
     /// The active overlay is a new one.
@@ -151,9 +170,8 @@ impl Tables {
         self.checkpointed(false)
     }
 
-    /// The same, but waits neither for room on the disk nor for who still reads a snapshot.
+    /// The same, but does not wait for room on the disk.
     pub(crate) fn last_checkpoint(&self) -> Result<(), Error> {
-        self.shared.checkpoints.gate.revoke_all();
         self.checkpointed(true)
     }
 
@@ -231,10 +249,12 @@ impl Tables {
         panic!("the tables can't be read: {}", self.found_lost(error));
     }
 
-    fn found_lost(&self, error: Error) -> Arc<Error> {
+    pub(super) fn found_lost(&self, error: Error) -> Arc<Error> {
         tracing::error!(%error, "the tables can't be read");
         let error = Arc::new(error);
         self.shared.checkpoints.lock().failed.get_or_insert_with(|| error.clone());
+        self.shared.checkpoints.done.notify_all();
+        self.shared.checkpoints.shrunk.notify_waiters();
         error
     }
 
@@ -253,32 +273,33 @@ impl Tables {
         &self.shared.checkpoints.metrics
     }
 
-    /// Lets the checkpointing thread end.
+    /// Lets the threads end.
     pub(crate) fn close(&self) {
         let checkpoints = &self.shared.checkpoints;
         checkpoints.lock().is_closing = true;
         checkpoints.wanted.notify_all();
-        checkpoints.gate.revoke_all();
+        checkpoints.done.notify_all();
+        checkpoints.pins.revoke_all();
     }
 }
 
 /// What the thread that makes checkpoints needs of the rest of the store.
 pub(crate) struct Checkpointer {
     pub(crate) tables: Tables,
-    pub(crate) mover: Arc<Mover>,
+    pub(crate) flusher: Arc<Flusher>,
     pub(crate) options: CheckpointOptions,
     /// Called behind each checkpoint, and from time to time: removes what is not needed any more.
     pub(crate) tidy: Box<dyn Fn(bool) + Send>,
 }
 
-/// Whoever waits for a checkpoint hears of it when the thread dies of a panic.
-struct Working<'a>(&'a Checkpoints);
+/// Whoever waits for a checkpoint hears of it when a thread dies of a panic.
+pub(super) struct Working<'a>(pub(super) &'a Checkpoints, pub(super) &'static str);
 
 impl Drop for Working<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let mut progress = self.0.lock();
-            progress.failed.get_or_insert_with(|| Arc::new(Error::ThreadDied("checkpointing")));
+            progress.failed.get_or_insert_with(|| Arc::new(Error::ThreadDied(self.1)));
             progress.has_ended = true;
             drop(progress);
             self.0.done.notify_all();
@@ -294,9 +315,8 @@ impl Checkpointer {
 
     fn run(self) {
         let checkpoints = &self.tables.shared.checkpoints;
-        let _working = Working(checkpoints);
+        let _working = Working(checkpoints, "checkpointing");
         let mut last = Instant::now();
-        let mut is_rested = true;
         loop {
             let mut progress = checkpoints.lock();
             let is_idle = progress.wanted == progress.done && !progress.is_closing && !checkpoints.is_large();
@@ -321,23 +341,17 @@ impl Checkpointer {
             drop(progress);
             if !is_due {
                 (self.tidy)(false);
-                if let Err(error) = self.mover.scrubber.step(self.tables.base()) {
-                    self.tables.found_lost(error);
-                    checkpoints.lock().has_ended = true;
-                    checkpoints.done.notify_all();
-                    checkpoints.shrunk.notify_waiters();
-                    return;
-                }
-                if !is_rested && last.elapsed() >= REST_AFTER && checkpoints.is_little() {
-                    is_rested = self.tables.base().rest().unwrap_or_else(|error| {
-                        tracing::warn!(%error, "the tables did not rest");
-                        true
-                    });
-                }
                 continue;
             }
             last = Instant::now();
-            let made = if is_changed { self.make() } else { Ok(None) };
+            let behind = Instant::now();
+            while self.tables.sorted().len() >= SORTED_TABLES_MANY
+                && behind.elapsed() < BEHIND_PAUSE_MAX
+                && !checkpoints.is_closing()
+            {
+                checkpoints.pause(LOOK_EVERY);
+            }
+            let made = if is_changed { self.flusher.run(&self.tables).map(Some) } else { Ok(None) };
             let mut progress = checkpoints.lock();
             match made {
                 Ok(durable) => {
@@ -346,7 +360,6 @@ impl Checkpointer {
                     progress.trouble = None;
                     drop(progress);
                     checkpoints.done.notify_all();
-                    is_rested &= !is_changed;
                     (self.tidy)(is_changed);
                 }
                 Err(error) => {
@@ -368,12 +381,6 @@ impl Checkpointer {
             }
         }
     }
-
-    fn make(&self) -> Result<Option<Marks>, Failure> {
-        let mut moving = self.tables.begin_move();
-        self.mover.run(&self.tables, &mut moving)?;
-        Ok(Some(moving.marks.clone()))
-    }
 }
 
 /// A checkpoint that failed. Before the durable table was touched, it can be tried again.
@@ -388,113 +395,102 @@ impl From<Failure> for Error {
     }
 }
 
-/// Moves frozen overlays to the durable table.
-pub(crate) struct Mover {
-    pub(crate) journal: Journal,
-    pub(crate) scrubber: Scrubber,
+/// Writes overlays out, and whatever else becomes a table on top of the others.
+pub(crate) struct Flusher {
+    pub(crate) shelf: Arc<Shelf>,
+    /// The number of the last checkpoint. One is made at a time.
+    last: Mutex<u64>,
     /// Waits until the log is durable as far as anything can have been applied.
-    pub(crate) log_barrier: Box<dyn Fn() -> Result<(), Error> + Send + Sync>,
+    log_barrier: Box<dyn Fn() -> Result<(), Error> + Send + Sync>,
 }
 
-impl Mover {
-    pub(crate) fn run(&self, tables: &Tables, moving: &mut Moving) -> Result<(), Failure> {
-        let passing = |error: Error| Failure { is_final: !error.is_full(), error };
-        let lasting = |error: Error| Failure { is_final: true, error };
-        (self.log_barrier)().map_err(lasting)?;
-        let rows = overlay(moving);
-        let marks =
-            moving.marks.iter().map(|(group, mark)| Ok((keys::applied(*group), Some(mark.encode()?))));
-        let number = self.scrubber.last().0 + 1;
-        let written = self.journal.write(number, encoded(&rows).map(Ok).chain(marks)).map_err(passing)?;
-        let rows = self.journal.read(number, written.bytes);
-        move_rows(tables.base(), &self.journal, &self.scrubber, rows).map_err(lasting)?;
-        self.journal.clear().map_err(lasting)?;
-        moving.done();
+impl Flusher {
+    pub(crate) fn new(
+        shelf: Arc<Shelf>,
+        last: u64,
+        log_barrier: Box<dyn Fn() -> Result<(), Error> + Send + Sync>,
+    ) -> Flusher {
+        Flusher { shelf, last: Mutex::new(last), log_barrier }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, u64> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn run(&self, tables: &Tables) -> Result<Marks, Failure> {
+        self.flush(tables, &mut self.lock())
+    }
+
+    fn flush(&self, tables: &Tables, last: &mut u64) -> Result<Marks, Failure> {
+        let (frozen, marks) = tables.freeze();
+        (self.log_barrier)().map_err(|error| Failure { is_final: true, error })?;
+        let about = About { first: *last + 1, last: *last + 1, cleared: Vec::new(), marks: marks.clone() };
+        let written = self.write(&frozen, about);
+        let table = written.map_err(|error| Failure { is_final: !error.is_full(), error })?;
+        *last += 1;
         let metrics = tables.checkpoint_metrics();
         metrics.made.fetch_add(1, Ordering::Relaxed);
-        metrics.rows.fetch_add(written.rows, Ordering::Relaxed);
-        metrics.bytes.fetch_add(written.bytes, Ordering::Relaxed);
+        metrics.rows.fetch_add(table.rows(), Ordering::Relaxed);
+        metrics.bytes.fetch_add(table.bytes(), Ordering::Relaxed);
+        tables.flushed(&frozen, table);
+        Ok(marks)
+    }
+
+    fn write(&self, frozen: &[Arc<Frozen>], about: About) -> Result<Arc<SsTable>, Error> {
+        let file = self.shelf.new_file().map_err(Error::io("a new table"))?;
+        let mut writer = file.writer();
+        let mut put = |rows: &Overlay| {
+            rows.iter().try_for_each(|(key, write)| {
+                // One row at a time: all of them encoded at once would be a second overlay.
+                let value = write.value.as_ref().map(Value::to_bytes);
+                writer.put(key, value.as_deref(), write.is_new)
+            })
+        };
+        match frozen {
+            [one] => put(&one.rows)?,
+            several => put(&laid_over_each_other(several))?,
+        }
+        self.shelf.put(&file, writer.finish(about)?)
+    }
+
+    /// A file that holds a group's rows, and no others, becomes what there is of it.
+    pub(crate) fn install(
+        &self,
+        tables: &Tables,
+        file: &NewFile,
+        ranges: Vec<KeyRange>,
+        group: u64,
+        mark: &Mark,
+    ) -> Result<(), Error> {
+        let mut last = self.lock();
+        // Rows in memory would hide the new ones.
+        let mut marks = self.flush(tables, &mut last)?;
+        marks.insert(group, mark.clone());
+        let about = About { first: *last + 1, last: *last + 1, cleared: ranges, marks: marks.clone() };
+        let table = self.shelf.put(file, file.open()?.with(about)?)?;
+        *last += 1;
+        tables.installed(table, group, mark);
+        tables.shared.checkpoints.set_durable(marks);
         Ok(())
     }
 }
 
-/// What the frozen overlays say together.
-fn overlay(moving: &Moving) -> Cow<'_, Overlay> {
-    match &moving.frozen[..] {
-        [one] => Cow::Borrowed(&one.rows),
-        several => {
-            let rows = several.iter().flat_map(|frozen| frozen.rows.iter());
-            Cow::Owned(rows.map(|(key, value)| (key.clone(), value.clone())).collect())
+/// What several frozen overlays say together.
+fn laid_over_each_other(frozen: &[Arc<Frozen>]) -> Overlay {
+    let mut all = Overlay::new();
+    for (key, write) in frozen.iter().flat_map(|frozen| &frozen.rows) {
+        if let Some(write) = lay_over(all.remove(key), write.clone()) {
+            all.insert(key.clone(), write);
         }
     }
-}
-
-/// One row at a time: all of them encoded at once would be a second overlay.
-fn encoded(rows: &Overlay) -> impl Iterator<Item = Row> {
-    rows.iter().map(|(key, write)| (keys::user(key), write.value.as_ref().map(Value::to_bytes)))
-}
-
-/// Writes what the journal holds, and makes it durable. It is always read back from the file, so that what a
-/// start does after an interruption is what every checkpoint does.
-fn move_rows(
-    base: &dyn OrderedTable,
-    journal: &Journal,
-    scrubber: &Scrubber,
-    mut rows: journal::Pieces<'_>,
-) -> Result<(), Error> {
-    let number = rows.number();
-    let nothing = Moved { bytes: 0, checksum: scrubber.last().1 };
-    let mut moved = journal.moved(number)?.unwrap_or(nothing);
-    loop {
-        let (from, mut stretch) = (rows.handed_out(), Vec::new());
-        while rows.handed_out() - from < STRETCH_BYTES {
-            let Some(piece) = rows.next_rows()? else { break };
-            stretch.push(piece);
-        }
-        if stretch.is_empty() {
-            break;
-        }
-        // Of rows that may have been written before the power went, the note says what they come to.
-        if rows.handed_out() > moved.bytes {
-            moved.checksum += scrubber.difference(base, stretch.iter().flatten())?;
-            moved.bytes = rows.handed_out();
-            journal.note(number, &moved)?;
-        }
-        for piece in &stretch {
-            base.write(piece)?;
-            std::thread::yield_now();
-        }
-    }
-    scrubber.settle(base, number, moved.checksum)?;
-    if !planted::is(Bug::NoTableFlush) {
-        base.flush()?;
-    }
-    Ok(())
-}
-
-pub(crate) fn open_journal(disk: &dyn Disk) -> Result<Journal, Error> {
-    Journal::open(disk)
-}
-
-/// After a start: finishes a checkpoint that was interrupted, and says whether there was one.
-pub(crate) fn finish_interrupted(
-    journal: &Journal,
-    scrubber: &Scrubber,
-    base: &dyn OrderedTable,
-) -> Result<bool, Error> {
-    let Some(rows) = journal.interrupted()? else { return Ok(false) };
-    scrubber.expects(rows.number())?;
-    tracing::info!(bytes = rows.bytes(), "finishing a checkpoint that was interrupted");
-    move_rows(base, journal, scrubber, rows)?;
-    journal.clear()?;
-    Ok(true)
+    all
 }
 
 /// How far each group had come at the last checkpoint.
 pub(crate) fn read_marks(base: &dyn OrderedTable) -> Result<Marks, Error> {
     let range = keys::all_applied();
     let rows = base.range(&range.from, &range.to, usize::MAX, false)?;
-    let parse = |(key, value): (Vec<u8>, Bytes)| {
+    let parse = |(key, value): (Vec<u8>, bytes::Bytes)| {
         let group = keys::group(&key).ok_or_else(|| Error::Tables("a mark of no group".to_owned()))?;
         Ok((group, Mark::decode(&value)?))
     };

@@ -1,10 +1,10 @@
 //! The checksum of the durable table, and the scrubber that compares it with the rows.
 //!
 //! A count and a hash of all rows of machines say what the table must hold. Both are sums over the rows, so a change
-//! costs a look at what it replaces. They stand in the table, under the number of the checkpoint that wrote them, and
-//! while a checkpoint is moved [in its journal](super::journal) too: so they hold behind a power cut at any
-//! moment. A table that has lost rows says so at its opening if it is small, and else when the scrubber has
-//! gone through it, a little at a time, behind every start.
+//! costs a look at what it replaces. They stand in the table, under the number of the last checkpoint whose rows it
+//! has, and while rows are moved there [in a note](super::settle) too: so they hold behind a power cut at any moment. A
+//! table that has lost rows says so at its opening if it is small, and else when the scrubber has gone through it, a
+//! little at a time, behind every start.
 
 use std::{
     ops::AddAssign,
@@ -13,7 +13,7 @@ use std::{
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{KeyRange, OrderedTable, Row};
+use super::{KeyRange, OrderedTable, settle::Settled};
 use crate::{Error, codec, keys};
 
 /// A table with so many rows at most is gone through when it is opened.
@@ -37,15 +37,6 @@ impl Checksum {
 
     pub(crate) fn without(self, other: Checksum) -> Checksum {
         Checksum { rows: self.rows.wrapping_sub(other.rows), hash: self.hash.wrapping_sub(other.hash) }
-    }
-
-    /// Of rows that are about to be written where there were none.
-    pub(crate) fn of_new(rows: &[Row]) -> Checksum {
-        let mut sum = Checksum::default();
-        for (key, value) in rows.iter().filter(|(key, _)| keys::is_user(key)) {
-            sum += value.as_ref().map(|value| Checksum::row(key, xxh3_64(value))).unwrap_or_default();
-        }
-        sum
     }
 
     /// Of all rows in a range of the table.
@@ -142,35 +133,27 @@ impl Scrubber {
         (state.number, state.expected)
     }
 
-    /// Whether the table is the one that an interrupted checkpoint was moved to.
-    pub(crate) fn expects(&self, number: u64) -> Result<(), Error> {
-        let (last, _) = self.last();
-        if last == number || last + 1 == number {
-            return Ok(());
-        }
-        Err(Error::RowsLost(format!(
-            "they are those of checkpoint {last}, and number {number} was being moved"
-        )))
-    }
-
     /// The difference that rows will make. To be called before they are written.
-    pub(crate) fn difference<'a>(
-        &self,
-        base: &dyn OrderedTable,
-        rows: impl Iterator<Item = &'a Row>,
-    ) -> Result<Checksum, Error> {
+    pub(super) fn difference(&self, base: &dyn OrderedTable, rows: &[Settled]) -> Result<Checksum, Error> {
+        let known = rows.iter().filter(|settled| !settled.is_new).map(|settled| &settled.row.0[..]);
+        let mut old = base.value_hashes(&known.collect::<Vec<_>>())?.into_iter();
         let mut state = self.lock();
         let mut all = Checksum::default();
-        for (key, value) in rows.filter(|(key, _)| keys::is_user(key)) {
+        for Settled { row: (key, value), is_new } in rows {
             let new = value.as_ref().map(|value| Checksum::row(key, xxh3_64(value))).unwrap_or_default();
-            let old = base.value_hash(key)?.map(|hash| Checksum::row(key, hash)).unwrap_or_default();
-            let difference = new.without(old);
+            let old = if *is_new { None } else { old.next().flatten() };
+            let difference = new.without(old.map(|hash| Checksum::row(key, hash)).unwrap_or_default());
             all += difference;
             if let Some(progress) = state.progress.as_mut().filter(|progress| *key < progress.from) {
                 progress.found += difference;
             }
         }
         Ok(all)
+    }
+
+    /// What the table holds while rows are moved into it.
+    pub(crate) fn expect(&self, expected: Checksum) {
+        self.lock().expected = expected;
     }
 
     /// Says in the table what it must hold from now on.
@@ -185,12 +168,8 @@ impl Scrubber {
         state.write(base)
     }
 
-    /// Many rows are about to be replaced: whatever was looked at will have to be looked at again.
-    pub(crate) fn pause(&self) {
-        self.lock().progress = None;
-    }
-
-    pub(crate) fn begin(&self) {
+    /// Many rows go at once: whatever was looked at will have to be looked at again.
+    pub(crate) fn begin_again(&self) {
         self.lock().progress = Some(Progress::new());
     }
 
@@ -198,7 +177,10 @@ impl Scrubber {
     pub(crate) fn opened(&self, base: &dyn OrderedTable, was_interrupted: bool) -> Result<(), Error> {
         let is_there =
             |range: KeyRange| Ok::<_, Error>(!base.range(&range.from, &range.to, 1, false)?.is_empty());
-        if self.last().0 == 0 && (is_there(keys::all_applied())? || is_there(keys::all_user())?) {
+        if self.last().0 == 0
+            && !was_interrupted
+            && (is_there(keys::all_applied())? || is_there(keys::all_user())?)
+        {
             return Err(Error::RowsLost("nothing says how many there were".to_owned()));
         }
         let rows_max = if was_interrupted { ROWS_AFTER_INTERRUPTION_MAX } else { ROWS_AT_OPENING_MAX };

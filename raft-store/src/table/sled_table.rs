@@ -1,47 +1,47 @@
 //! sled 0.34.7 as the durable map behind the tables.
 //!
-//! Seven of its habits are worked around here. It overwrites rows whose later copies are not on the disk yet, so its
-//! file is [written through](written_through). Its `flush` does not sync the file, so we sync it through a handle
-//! of our own. Values that outgrow a page go to files of their own that it never syncs, so
-//! large values are cut into pieces. It panics on some damaged files, so it is opened under `catch_unwind`.
-//! Its threads may hold the lock of its file for a moment after it was dropped, so that moment is waited
-//! for; other processes are kept out by the store's own lock. And it hears late of which pages were used, and
-//! keeps far more of them than it was told to until then, so it is made to hear of them when it rests. What it
-//! remembers of each page it allocates in the middle of what a busy node needs for a moment, so that few pages of the
-//! allocator become empty; when it rests it is made to allocate that anew, close together.
-//! And it moves rows out of the parts of its file that are mostly stale in one place only: the thread that flushes by
-//! the clock, which takes on one part each time. So that thread runs, though we flush ourselves.
+//! Rows are kept by the [page], since each value costs sled far more than its bytes. Five of its habits are worked
+//! around here. It overwrites rows whose later copies are not on the disk yet, so its file is [written
+//! through](written_through). Its `flush` does not sync the file, so we sync it through a handle of our own. Values
+//! that outgrow a page of its own go to files that it never syncs, so large values are cut into pieces. It panics on
+//! some damaged files, so it is opened under `catch_unwind`. Its threads may hold the lock of its file for a moment
+//! after it was dropped, so that moment is waited for; other processes are kept out by the store's own lock. And it
+//! moves rows out of the parts of its file that are mostly stale in one place only: the thread that flushes by the
+//! clock, which takes on one part each time. So that thread runs, though we flush ourselves.
+//!
+//! A row in a page is the value behind a 0, or a note of where its pieces are. They carry the hash of the whole value
+//! as their version, so that a reader who comes while a value is replaced never mixes two of them.
 //!
 //! ```text
-//! key                                                  0 | value
-//! key                                                  1 | version u64 | pieces u32
-//! 'p' | key bytes u16 | key | version u64 | piece u32  bytes
+//! in the tree `pieces`:  key bytes u16 | key | version u64 | piece u32    bytes
+//! in the tree `redrawn`: 0                                                first key u16 bytes | first key | end
+//! note of a row:         1 | version u64 | pieces u32
 //! ```
-//!
-//! Pieces carry the hash of the whole value as their version, so that a reader who comes while a value is
-//! replaced never mixes two of them.
 
+mod page;
 mod written_through;
 
 use std::{
+    collections::BTreeMap,
     fs::{File, TryLockError},
     io,
+    ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use sled::IVec;
+use page::Page;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{OrderedTable, Row};
 use crate::Error;
 
-/// Values up to this size are one row of sled.
-const INLINE_BYTES_MAX: usize = 24 << 10;
+/// Values up to this size are in their page.
+const INLINE_BYTES_MAX: usize = 8 << 10;
+const PIECE_BYTES: usize = 24 << 10;
 /// Its file grows by so much.
 const SEGMENT_BYTES: usize = 2 << 20;
 /// Its file, in its folder.
@@ -52,38 +52,23 @@ const CONFIG_FILE: &str = "conf";
 const FILE: &str = "tables/db";
 /// How long an earlier sled of this process may take to let go of its file.
 const LET_GO_LIMIT: Duration = Duration::from_secs(10);
-/// Keys that begin alike for so long stand for each other when pages are looked for.
-const SAMPLE_BYTES: usize = 3;
-/// Pages that are read when it rests, so many that hardly a part of the cache has none of them, and how often.
-const REST_PAGES: usize = 1024;
-const REST_ROUNDS: usize = 64;
-/// So many bytes of rows are walked over at once when it rests.
-const WALK_BYTES: u64 = 32 << 20;
-/// Behind so many ends of the table, all pages have been walked over.
-const WALK_ENDS: u32 = 2;
 /// A part of the file is cleared so often, if any needs it: 8 MB a second, more than checkpoints leave stale for long.
 const CLEAR_EVERY: Duration = Duration::from_millis(250);
-const PIECE_PREFIX: u8 = b'p';
+const PIECES_TREE: &str = "pieces";
+const REDRAWN_TREE: &str = "redrawn";
+const REDRAWN_KEY: &[u8] = &[0];
+/// A page that is divided while it is looked for may be missed. So many misses in a row are damage.
+const LOOKS_MAX: usize = 100;
 const INLINE: u8 = 0;
 const IN_PIECES: u8 = 1;
 
 pub struct SledTable {
     db: sled::Db,
+    pieces: sled::Tree,
+    /// The keys whose pages were last divided or joined.
+    redrawn: sled::Tree,
     /// sled's own file, opened once more to sync it.
     file: File,
-    walk: Mutex<Walk>,
-}
-
-/// Reading a page and letting it go allocates anew what sled remembers of it. How far that is done follows from how
-/// much was written, so that a large table with few changes is not read for their sake.
-#[derive(Default)]
-struct Walk {
-    /// So many bytes were written that no walk has followed yet.
-    owed_bytes: u64,
-    /// The first key that was not walked over.
-    from: Vec<u8>,
-    /// How often the end was reached since something was written.
-    ends: u32,
 }
 
 impl SledTable {
@@ -106,8 +91,10 @@ impl SledTable {
             .cache_capacity(cache_bytes)
             .flush_every_ms(Some(clear_every.as_millis() as u64))
             .mode(sled::Mode::HighThroughput);
-        let db = match catch_unwind(AssertUnwindSafe(|| config.open())) {
-            Ok(Ok(db)) => db,
+        let open =
+            || config.open().and_then(|db| Ok((db.open_tree(PIECES_TREE)?, db.open_tree(REDRAWN_TREE)?, db)));
+        let (pieces, redrawn, db) = match catch_unwind(AssertUnwindSafe(open)) {
+            Ok(Ok(opened)) => opened,
             Ok(Err(error)) => return Err(failed(error)),
             Err(_) => return Err(Error::Tables("sled can't make sense of its file".to_owned())),
         };
@@ -117,31 +104,84 @@ impl SledTable {
             let done = File::open(synced).and_then(|synced| synced.sync_all());
             done.map_err(Error::io(synced.display().to_string()))?;
         }
-        Ok(SledTable { db, file, walk: Mutex::default() })
+        let table = SledTable { db, pieces, redrawn, file };
+        catch_unwind(AssertUnwindSafe(|| table.remove_strays()))
+            .unwrap_or_else(|_| Err(damaged(REDRAWN_KEY)))?;
+        Ok(table)
     }
 
-    /// The value that is stored under a key. The row may be replaced at any time; its pieces then go.
-    fn assemble(&self, key: &[u8], mut stored: IVec) -> Result<Option<Bytes>, Error> {
-        loop {
-            if let Some((&INLINE, value)) = stored.split_first() {
-                return Ok(Some(Bytes::copy_from_slice(value)));
+    /// An interrupted [`replace`](Self::replace) leaves pages that no page names as its next. A look for a key would
+    /// find them, and a scan would not.
+    fn remove_strays(&self) -> Result<(), Error> {
+        let Some(note) = self.redrawn.get(REDRAWN_KEY).map_err(failed)? else { return Ok(()) };
+        let span = note
+            .split_first_chunk()
+            .and_then(|(bytes, keys)| keys.split_at_checked(u16::from_be_bytes(*bytes).into()));
+        let (first, end) = span.ok_or_else(|| damaged(REDRAWN_KEY))?;
+        let mut named = Some(Bytes::copy_from_slice(first));
+        for found in self.db.range(first..) {
+            let (begin, page) = parse(found)?;
+            if !end.is_empty() && *begin >= *end {
+                break;
             }
-            let pieces = Pieces::of(&stored).ok_or_else(|| damaged(key))?;
+            if named.as_ref() == Some(&begin) {
+                named = page.next;
+            } else {
+                self.db.remove(begin).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The page in which a key would be, and where that begins.
+    fn page_of(&self, key: &[u8]) -> Result<(Bytes, Page), Error> {
+        Ok(self.last_page(key, Bound::Included(key), |next| next > key)?.unwrap_or_default())
+    }
+
+    /// The page before a key.
+    fn page_before(&self, key: &[u8]) -> Result<Option<(Bytes, Page)>, Error> {
+        self.last_page(key, Bound::Excluded(key), |next| next >= key)
+    }
+
+    /// The last page that begins within a bound. The next one must begin beyond it.
+    fn last_page(
+        &self,
+        key: &[u8],
+        bound: Bound<&[u8]>,
+        is_beyond: impl Fn(&[u8]) -> bool,
+    ) -> Result<Option<(Bytes, Page)>, Error> {
+        for _ in 0..LOOKS_MAX {
+            let found =
+                self.db.range::<&[u8], _>((Bound::Unbounded, bound)).next_back().map(parse).transpose()?;
+            if found.as_ref().and_then(|(_, page)| page.next.as_deref()).is_none_or(&is_beyond) {
+                return Ok(found);
+            }
+        }
+        Err(damaged(key))
+    }
+
+    /// The value of a row. It may be replaced at any time; its pieces then go.
+    fn assemble(&self, key: &[u8], mut row: Bytes) -> Result<Option<Bytes>, Error> {
+        loop {
+            if let Some((&INLINE, _)) = row.split_first() {
+                return Ok(Some(row.slice(1..)));
+            }
+            let pieces = Pieces::of(&row).ok_or_else(|| damaged(key))?;
             if let Some(value) = self.join(key, &pieces)? {
                 return Ok(Some(value));
             }
-            match self.db.get(key).map_err(failed)? {
+            match self.page_of(key)?.1.get(key) {
                 None => return Ok(None),
-                Some(again) if again == stored => return Err(damaged(key)),
-                Some(again) => stored = again,
+                Some(again) if *again == row => return Err(damaged(key)),
+                Some(again) => row = again.clone(),
             }
         }
     }
 
     fn join(&self, key: &[u8], pieces: &Pieces) -> Result<Option<Bytes>, Error> {
-        let mut value = Vec::with_capacity(pieces.count as usize * INLINE_BYTES_MAX);
+        let mut value = Vec::with_capacity(pieces.count as usize * PIECE_BYTES);
         for number in 0..pieces.count {
-            match self.db.get(pieces.key(key, number)).map_err(failed)? {
+            match self.pieces.get(pieces.key(key, number)).map_err(failed)? {
                 Some(piece) => value.extend_from_slice(&piece),
                 None => return Ok(None),
             }
@@ -152,71 +192,61 @@ impl SledTable {
         Ok(Some(value.into()))
     }
 
-    fn put(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+    /// What is put into the page for a value. Its pieces are there before.
+    fn row(&self, key: &[u8], value: &[u8]) -> Result<Bytes, Error> {
         if value.len() <= INLINE_BYTES_MAX {
-            let old = self.db.insert(key, [&[INLINE], value].concat()).map_err(failed)?;
-            return self.forget(key, old, None);
+            return Ok([&[INLINE], value].concat().into());
         }
-        let pieces = Pieces { version: xxh3_64(value), count: value.len().div_ceil(INLINE_BYTES_MAX) as u32 };
-        for (number, piece) in (0..).zip(value.chunks(INLINE_BYTES_MAX)) {
-            self.db.insert(pieces.key(key, number), piece).map_err(failed)?;
+        let pieces = Pieces { version: xxh3_64(value), count: value.len().div_ceil(PIECE_BYTES) as u32 };
+        for (number, piece) in (0..).zip(value.chunks(PIECE_BYTES)) {
+            self.pieces.insert(pieces.key(key, number), piece).map_err(failed)?;
         }
-        let old = self.db.insert(key, pieces.stored()).map_err(failed)?;
-        self.forget(key, old, Some(pieces.version))
-    }
-
-    fn walk_state(&self) -> MutexGuard<'_, Walk> {
-        self.walk.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Walks over the next rows, and says whether that was all. Who writes does not wait for it.
-    fn walk(&self) -> Result<bool, Error> {
-        let (mut left, mut from) = {
-            let mut walk = self.walk_state();
-            let left = walk.owed_bytes.min(WALK_BYTES);
-            walk.owed_bytes -= left;
-            (left, std::mem::take(&mut walk.from))
-        };
-        let mut rows = self.db.range(from.as_slice()..);
-        let mut is_end = false;
-        while left > 0 && !is_end {
-            if let Some(row) = rows.next() {
-                let (key, value) = row.map_err(failed)?;
-                left = left.saturating_sub((key.len() + value.len()) as u64);
-                if left == 0 {
-                    from = key.to_vec();
-                }
-            } else {
-                is_end = true;
-                from.clear();
-            }
-        }
-        let mut walk = self.walk_state();
-        walk.from = from;
-        walk.ends += u32::from(is_end);
-        if walk.ends == WALK_ENDS {
-            walk.owed_bytes = 0;
-        }
-        Ok(walk.owed_bytes == 0)
+        Ok(pieces.stored().into())
     }
 
     /// Removes the pieces of a value that was replaced.
-    fn forget(&self, key: &[u8], old: Option<IVec>, kept_version: Option<u64>) -> Result<(), Error> {
-        let Some(old) = old.as_deref().and_then(Pieces::of) else { return Ok(()) };
-        if Some(old.version) == kept_version {
+    fn forget(&self, key: &[u8], old: &[u8], new: Option<&Bytes>) -> Result<(), Error> {
+        let Some(old) = Pieces::of(old) else { return Ok(()) };
+        if new.and_then(|new| Pieces::of(new)).is_some_and(|new| new.version == old.version) {
             return Ok(());
         }
         for number in 0..old.count {
-            self.db.remove(old.key(key, number)).map_err(failed)?;
+            self.pieces.remove(old.key(key, number)).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces pages that follow each other by one, which is divided if it is large. At each moment, and after a power
+    /// cut at any, every row that stays is found: new pages come first, from the last to the first, and what they
+    /// replace goes last. A note before all that tells the next start where to look for strays.
+    fn replace(&self, begin: &[u8], joined: &[Bytes], page: Page) -> Result<(), Error> {
+        let end = page.next.clone().unwrap_or_default();
+        let pages = page.divided();
+        if pages.len() > 1 || !joined.is_empty() {
+            let note = [&(begin.len() as u16).to_be_bytes(), begin, &end].concat();
+            self.redrawn.insert(REDRAWN_KEY, note).map_err(failed)?;
+        }
+        for (own_begin, page) in pages.iter().rev() {
+            let begin = own_begin.as_deref().unwrap_or(begin);
+            self.db.insert(begin, page.encode()).map_err(failed)?;
+        }
+        for old in joined.iter().filter(|old| pages.iter().all(|(begin, _)| begin.as_ref() != Some(old))) {
+            self.db.remove(old).map_err(failed)?;
         }
         Ok(())
     }
 }
 
+fn parse(found: sled::Result<(sled::IVec, sled::IVec)>) -> Result<(Bytes, Page), Error> {
+    let (begin, page) = found.map_err(failed)?;
+    let page = Page::decode(&page).ok_or_else(|| damaged(&begin))?;
+    Ok((Bytes::copy_from_slice(&begin), page))
+}
+
 impl OrderedTable for SledTable {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        match self.db.get(key).map_err(failed)? {
-            Some(stored) => self.assemble(key, stored),
+        match self.page_of(key)?.1.get(key) {
+            Some(row) => self.assemble(key, row.clone()),
             None => Ok(None),
         }
     }
@@ -228,37 +258,63 @@ impl OrderedTable for SledTable {
         most: usize,
         backward: bool,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        if from >= to {
-            return Ok(Vec::new());
+        let mut found = Vec::new();
+        let (mut from, mut to) = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
+        while found.len() < most && from < to {
+            // A page says where it ends, since the next one may be another by now.
+            let page = if backward {
+                let Some((begin, page)) = self.page_before(&to)? else { break };
+                let rows = page.rows.into_iter().rev().skip_while(|(key, _)| *key >= to);
+                let rows: Vec<_> = rows.take_while(|(key, _)| *key >= from).collect();
+                to = begin;
+                rows
+            } else {
+                let (_, page) = self.page_of(&from)?;
+                let rows = page.rows.into_iter().skip_while(|(key, _)| *key < from);
+                let rows: Vec<_> = rows.take_while(|(key, _)| *key < to).collect();
+                from = page.next.unwrap_or_else(|| to.clone());
+                rows
+            };
+            for (key, row) in page {
+                if found.len() < most
+                    && let Some(value) = self.assemble(&key, row)?
+                {
+                    found.push((key.to_vec(), value));
+                }
+            }
         }
-        let range = self.db.range(from..to);
-        let row = |row: sled::Result<(IVec, IVec)>| -> Result<Option<(Vec<u8>, Bytes)>, Error> {
-            let (key, stored) = row.map_err(failed)?;
-            Ok(self.assemble(&key, stored)?.map(|value| (key.to_vec(), value)))
-        };
-        let live = |row: Result<Option<_>, Error>| row.transpose();
-        if backward {
-            range.rev().map(row).filter_map(live).take(most).collect()
-        } else {
-            range.map(row).filter_map(live).take(most).collect()
-        }
+        Ok(found)
     }
 
-    /// Row by row rather than as a batch, which would stop all readers until it is through.
+    /// Page by page rather than as a batch, which would stop all readers until it is through.
     fn write(&self, rows: &[Row]) -> Result<(), Error> {
-        let bytes = |(key, value): &Row| (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
-        {
-            let mut walk = self.walk_state();
-            walk.owed_bytes += rows.iter().map(bytes).sum::<u64>();
-            walk.ends = 0;
-        }
-        for (key, value) in rows {
-            match value {
-                Some(value) => self.put(key, value)?,
-                None => {
-                    let old = self.db.remove(key).map_err(failed)?;
-                    self.forget(key, old, None)?;
+        let rows: BTreeMap<&[u8], Option<&Bytes>> =
+            rows.iter().map(|(key, value)| (&key[..], value.as_ref())).collect();
+        let mut rows = rows.into_iter().peekable();
+        while let Some((key, _)) = rows.peek() {
+            let (begin, mut page) = self.page_of(key)?;
+            let (mut joined, mut replaced) = (Vec::new(), Vec::new());
+            loop {
+                while let Some((key, value)) = rows.next_if(|(key, _)| page.has(key)) {
+                    let row = value.map(|value| self.row(key, value)).transpose()?;
+                    if let Some(old) = page.change(key, row.clone()) {
+                        replaced.push((key, old, row));
+                    }
                 }
+                let next = if page.is_small() { page.next.take() } else { None };
+                match next {
+                    Some(next) => {
+                        let (_, mut after) = self.page_of(&next)?;
+                        page.rows.append(&mut after.rows);
+                        page.next = after.next;
+                        joined.push(next);
+                    }
+                    None => break,
+                }
+            }
+            self.replace(&begin, &joined, page)?;
+            for (key, old, new) in replaced {
+                self.forget(key, &old, new.as_ref())?;
             }
         }
         Ok(())
@@ -269,39 +325,24 @@ impl OrderedTable for SledTable {
         self.file.sync_data().map_err(Error::io(FILE))
     }
 
-    fn value_hash(&self, key: &[u8]) -> Result<Option<u64>, Error> {
-        let Some(stored) = self.db.get(key).map_err(failed)? else { return Ok(None) };
-        match stored.split_first() {
-            Some((&INLINE, value)) => Ok(Some(xxh3_64(value))),
-            _ => Pieces::of(&stored).map(|pieces| Some(pieces.version)).ok_or_else(|| damaged(key)),
+    fn value_hashes(&self, keys: &[&[u8]]) -> Result<Vec<Option<u64>>, Error> {
+        let mut last: Option<(Bytes, Page)> = None;
+        let mut hashes = Vec::with_capacity(keys.len());
+        for key in keys {
+            let (_, page) = match last.take() {
+                Some((begin, page)) if *begin <= **key && page.has(key) => last.insert((begin, page)),
+                _ => last.insert(self.page_of(key)?),
+            };
+            hashes.push(match page.get(key).and_then(|row| row.split_first()) {
+                None => None,
+                Some((&INLINE, value)) => Some(xxh3_64(value)),
+                Some(_) => {
+                    let pieces = page.get(key).and_then(|row| Pieces::of(row));
+                    Some(pieces.ok_or_else(|| damaged(key))?.version)
+                }
+            });
         }
-    }
-
-    /// Which pages were used goes into lists, one for each of 256 parts of its cache, and is taken into account
-    /// when a list has 64 lines: some ten thousand pages may be in memory that no limit knows of. A few
-    /// hundred pages, of all parts, are read until every list is full.
-    fn rest(&self) -> Result<bool, Error> {
-        if !self.walk()? {
-            return Ok(false);
-        }
-        let mut samples = Vec::new();
-        let mut from = Vec::new();
-        while let Some((key, _)) = self.db.get_gt(&from).map_err(failed)? {
-            let next = next_sample(&key);
-            samples.push(key);
-            match next {
-                Some(next) => from = next,
-                None => break,
-            }
-        }
-        let step = samples.len().div_ceil(REST_PAGES).max(1);
-        for _ in 0..REST_ROUNDS {
-            for key in samples.iter().step_by(step) {
-                self.db.get(key).map_err(failed)?;
-            }
-            std::thread::yield_now();
-        }
-        Ok(true)
+        Ok(hashes)
     }
 }
 
@@ -316,18 +357,6 @@ fn wait_until_let_go(path: &Path) -> Result<(), Error> {
         thread::sleep(Duration::from_millis(1));
     }
     Ok(())
-}
-
-/// The next key that begins differently; none behind the last.
-fn next_sample(key: &[u8]) -> Option<Vec<u8>> {
-    let mut next = key[..key.len().min(SAMPLE_BYTES)].to_vec();
-    while let Some(last) = next.pop() {
-        if last < u8::MAX {
-            next.push(last + 1);
-            return Some(next);
-        }
-    }
-    None
 }
 
 /// Where the pieces of a large value are.
@@ -352,7 +381,7 @@ impl Pieces {
 
     fn key(&self, key: &[u8], number: u32) -> Vec<u8> {
         let key_bytes = (key.len() as u16).to_be_bytes();
-        [&[PIECE_PREFIX], &key_bytes[..], key, &self.version.to_be_bytes(), &number.to_be_bytes()].concat()
+        [&key_bytes[..], key, &self.version.to_be_bytes(), &number.to_be_bytes()].concat()
     }
 }
 
@@ -387,24 +416,78 @@ mod tests {
             let rows = table.range(b"u", b"v", 10, bytes % 2 == 0).expect("it reads");
             assert_eq!(rows, [(key.clone(), value.into())]);
         }
-        assert_eq!(table.db.len(), 1, "pieces of replaced values are gone");
+        assert_eq!((table.db.len(), table.pieces.len()), (1, 0), "pieces of replaced values are gone");
         table.write(&[(key.clone(), Some(vec![1; 1 << 20].into())), (key.clone(), None)]).expect("it writes");
-        assert_eq!((table.get(&key).expect("it reads"), table.db.len()), (None, 0));
+        assert_eq!((table.get(&key).expect("it reads"), table.pieces.len()), (None, 0));
         assert!(!folder.path().join("blobs").read_dir().is_ok_and(|mut blobs| blobs.next().is_some()));
     }
 
+    /// Whatever is written, in whatever order: the pages hold what a plain sorted map would, and are neither too small
+    /// nor too many.
     #[test]
-    fn a_table_that_rests_keeps_its_rows() {
+    fn pages_grow_and_shrink_with_their_rows() {
         let folder = tempfile::tempdir().expect("a folder");
         let table = open(folder.path());
-        assert!(table.rest().expect("it rests"), "there is nothing to rest from");
-        let rows: Vec<Row> = (0u32..5000)
-            .map(|row| ([&[255], &row.to_be_bytes()[2..], &[7]].concat(), Some(vec![row as u8; 100].into())))
-            .collect();
-        table.write(&rows).expect("it writes");
-        assert!(table.rest().expect("it rests"), "that is walked over at once");
-        let found = table.range(&[], &[255; 5], usize::MAX, false).expect("it reads");
-        assert_eq!(found.len(), rows.len());
+        let key = |number: u32| number.wrapping_mul(0x9e37_79b1).to_be_bytes().to_vec();
+        let mut model = BTreeMap::new();
+        let check = |model: &BTreeMap<Vec<u8>, Bytes>| {
+            let expected: Vec<_> = model.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+            let mut backward = table.range(&[], &[255; 5], usize::MAX, true).expect("it reads");
+            backward.reverse();
+            assert!(table.range(&[], &[255; 5], usize::MAX, false).expect("it reads") == expected);
+            assert!(backward == expected);
+        };
+        for round in 0..20 {
+            let rows = (0..500).map(|number| {
+                (key(round * 300 + number), Some(Bytes::from(vec![round as u8; number as usize])))
+            });
+            let rows: Vec<Row> = rows.collect();
+            model.extend(rows.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
+            table.write(&rows).expect("it writes");
+        }
+        check(&model);
+        let held: usize = model.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let pages = table.db.len();
+        assert!(pages > 3 && pages < 4 * held / page::PAGE_BYTES_MAX, "{pages} pages for {held} bytes");
+        for number in (0..6_200).filter(|number| number % 50 > 0) {
+            model.remove(&key(number));
+            table.write(&[(key(number), None)]).expect("it writes");
+        }
+        check(&model);
+        assert!(table.db.len() < pages / 5, "{} of {pages} pages are left", table.db.len());
+    }
+
+    /// A kill may come between any two writes of a division or a join. The rows are written again then.
+    #[test]
+    fn pages_that_an_interrupted_write_leaves_hide_no_rows() {
+        let rows = |keys: std::ops::Range<u8>, value: Option<u8>| -> Vec<Row> {
+            keys.map(|key| (vec![key], value.map(|byte| vec![byte; 1_000].into()))).collect()
+        };
+        // The last page is divided; the first shrinks and takes the second in.
+        for change in [rows(24..34, Some(2)), [rows(0..11, None), rows(13..15, Some(2))].concat()] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let table = open(folder.path());
+            let mut model = BTreeMap::from_iter(rows(0..24, Some(1)));
+            table.write(&rows(0..24, Some(1))).expect("it writes");
+            let (begin, last_page) = table.db.last().expect("it reads").expect("a page");
+            table.write(&change).expect("it writes");
+            assert_ne!(table.db.len(), 2, "pages were divided or joined");
+            // Takes the last write back.
+            table.db.insert(begin, last_page).expect("it writes");
+            table.flush().expect("it flushes");
+            drop(table);
+
+            let table = open(folder.path());
+            table.write(&change).expect("it writes");
+            model.extend(change);
+            for (key, value) in &model {
+                assert!(table.get(key).expect("it reads") == *value, "row {key:?}");
+            }
+            for backward in [false, true] {
+                let found = table.range(&[], &[255], usize::MAX, backward).expect("it reads");
+                assert_eq!(found.len(), model.values().flatten().count());
+            }
+        }
     }
 
     /// Rows that stay are scattered over what was written with them: without clearing, the file grows with each write.
@@ -431,33 +514,6 @@ mod tests {
         let held = u64::from(CHANGING + ROUNDS * STAYING_A_ROUND) * ROW_BYTES as u64;
         let bytes = table.file.metadata().expect("it is there").len();
         assert!(bytes < 4 * held, "{bytes} bytes for {held}");
-    }
-
-    #[test]
-    fn a_walk_ends_behind_what_was_written_and_goes_on_from_there() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let table = open(folder.path());
-        let row = |number: u32| (number.to_be_bytes().to_vec(), Some(Bytes::from(vec![7; 20_000])));
-        let rows: Vec<Row> = (0..2_000).map(row).collect();
-        table.write(&rows).expect("it writes");
-        let walk = || {
-            let is_done = table.rest().expect("it rests");
-            let walk = table.walk.lock().expect("no panic");
-            (is_done, walk.owed_bytes, walk.from.clone())
-        };
-        let first_walk_rows = WALK_BYTES.div_ceil(20_005) as u32;
-        assert_eq!(
-            walk(),
-            (false, 2_000 * 20_004 - WALK_BYTES, (first_walk_rows - 1).to_be_bytes().to_vec())
-        );
-        let (is_done, owed_bytes, from) = walk();
-        assert_eq!((is_done, owed_bytes), (true, 0));
-        assert!(from > first_walk_rows.to_be_bytes().to_vec() && from < 2_000_u32.to_be_bytes().to_vec());
-        for _ in 0..3 {
-            table.write(&rows).expect("it writes");
-        }
-        let walks = (1..).find(|_| walk().0).expect("it ends");
-        assert_eq!(walks, 3, "the little that was left, and all of it once");
     }
 
     #[test]

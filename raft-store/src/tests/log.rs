@@ -74,6 +74,42 @@ fn a_write_that_never_ended_is_cut_off() {
 }
 
 #[test]
+fn an_entry_that_a_restart_finds_is_durable() {
+    run(async {
+        for seed in 0..8 {
+            let world = World::new(seed);
+            drop(with_entries(&world, 10).await);
+            // As if the process had died between the write and the sync.
+            let content = world.disk.content(FIRST_SEGMENT);
+            let last = last_record(&content);
+            let mut synced = content.clone();
+            synced[last.clone()].fill(0);
+            world.disk.replace(FIRST_SEGMENT, Some(synced));
+            let file = crate::disk::Disk::open(&world.disk, FIRST_SEGMENT).expect("it is there");
+            file.write_at(last.start as u64, &content[last]).expect("it writes");
+
+            let _store = world.open().expect("it opens");
+            world.disk.cut();
+            assert!(world.disk.survivor().content(FIRST_SEGMENT) == content, "seed {seed}");
+        }
+    });
+}
+
+#[test]
+fn a_later_write_that_ends_with_zeros_proves_damage() {
+    run(async {
+        let world = World::new(1);
+        let (store, mut group) = with_entries(&world, 9).await;
+        let earlier = last_record(&world.disk.content(FIRST_SEGMENT));
+        group.append_durably(9, &[0; 4]).await;
+        drop((group, store));
+        world.disk.flip_bit(FIRST_SEGMENT, earlier.end as u64 - 1, 2);
+        let refused = world.open().err();
+        assert!(matches!(refused, Some(Error::Corrupt { .. })), "{refused:?}");
+    });
+}
+
+#[test]
 fn a_damaged_last_write_is_cut_only_where_others_have_it() {
     run(async {
         let world = World::new(1);

@@ -9,7 +9,10 @@
 //! The number of seeds can be raised with `EVERLOG_POWER_CUTS`; a failure names its seed, and
 //! `EVERLOG_POWER_CUT_SEED` runs that one alone.
 
-use std::time::Duration;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    time::Duration,
+};
 
 use futures::FutureExt;
 use openraft::{RaftLogReader, storage::RaftLogStorage};
@@ -258,6 +261,8 @@ impl Story {
     fn open(&mut self, world: &World) -> Option<Store> {
         let mut options = options();
         options.wal.segment_bytes = self.random.random_range(6..30) << 10;
+        options.checkpoint.tables_merged = self.random.random_range(2..5);
+        options.checkpoint.sorted_bytes_max = [0, 4 << 10, u64::MAX][self.random.random_range(0..3)];
         match world.open_with(options) {
             Ok(store) => Some(store),
             Err(_) if world.disk.is_off() => None,
@@ -310,7 +315,12 @@ impl Story {
             assert!((model.applied_durable..=model.applied).contains(&applied), "{what}: {applied} applied");
             let log = model.log(changes).0;
             let expected = folded(number, GroupModel::payloads(&log).take(applied));
-            assert_eq!(rows(store, number), expected, "{what}: rows of one index");
+            let found = match catch_unwind(AssertUnwindSafe(|| rows(store, number))) {
+                Ok(found) => found,
+                Err(_) if world.disk.is_off() => return None,
+                Err(why) => resume_unwind(why),
+            };
+            assert_eq!(found, expected, "{what}: rows of one index");
             (model.applied, model.applied_durable) = (applied, applied);
             groups.push(group);
         }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::support::{Group, World, key, run};
+use super::support::{Group, World, folded, options_to_settle, rows, run, settled};
 use crate::{
     Batch, Error, KeyRange, Machine, Payload, Store, Value, keys,
     table::{OrderedTable, memory_table::MemoryTable},
@@ -39,12 +39,13 @@ fn row_key(index: u64, row: u32) -> Vec<u8> {
 /// A world whose tables have so many rows.
 async fn with_rows(rows: u32) -> World {
     let world = World::new(1);
-    let store = world.open().expect("it opens");
+    let store = world.open_with(options_to_settle()).expect("it opens");
     let (log, state) = store.group(3, Arc::new(Counting)).expect("a group");
     let mut group = Group { number: 3, log, state };
     group.append_durably(0, &rows.to_le_bytes()).await;
     group.apply(0, 1).await.expect("it applies");
     store.tables().checkpoint().expect("it is made");
+    assert!(settled(&store).await);
     world
 }
 
@@ -106,7 +107,7 @@ fn a_large_table_that_lost_a_row_is_found_out_while_it_is_used() {
 fn a_table_that_changes_while_it_is_looked_at_is_whole() {
     run(async {
         let world = with_rows(10_500).await;
-        let store = world.open().expect("it opens");
+        let store = world.open_with(options_to_settle()).expect("it opens");
         let (log, state) = store.group(3, Arc::new(Counting)).expect("a group");
         let mut group = Group { number: 3, log, state };
         for index in 1..12 {
@@ -124,7 +125,7 @@ fn a_table_that_changes_while_it_is_looked_at_is_whole() {
     });
 }
 
-/// The journal would bring back what the last checkpoint wrote, and nothing else.
+/// The last checkpoint is in a file of its own, and would be all that is left.
 #[test]
 fn an_emptied_table_behind_an_interrupted_checkpoint_is_refused() {
     let mut refusals = 0;
@@ -132,23 +133,29 @@ fn an_emptied_table_behind_an_interrupted_checkpoint_is_refused() {
         run(async {
             let world = World::new(operations);
             {
-                let store = world.open().expect("it opens");
+                let store = world.open_with(options_to_settle()).expect("it opens");
                 let mut group = Group::open(&store, 3).expect("a group");
                 for index in 0..30 {
                     group.append_durably(index, b"payload").await;
                 }
                 group.apply(0, 15).await.expect("it applies");
                 store.tables().checkpoint().expect("it is made");
+                assert!(settled(&store).await);
                 group.apply(15, 30).await.expect("it applies");
                 world.disk.cut_after(operations);
-                let _ = store.tables().checkpoint();
+                if store.tables().checkpoint().is_ok() {
+                    settled(&store).await;
+                }
             }
             let disk = world.cut().disk;
             let emptied = World { table: MemoryTable::new(&disk), disk };
             match emptied.open() {
                 Ok(store) => {
-                    let rows = store.tables().scan(key(3, ""), key(4, "")).count();
-                    assert_eq!(rows, 0, "cut at operation {operations}: the log leads to the others");
+                    // What had moved may still be there as a file, too. The log leads to the rest.
+                    let mut group = Group::open(&store, 3).expect("a group");
+                    let applied = group.applied().await.map_or(0, |applied| applied as usize + 1);
+                    let expected = folded(3, vec![&b"payload"[..]; applied]);
+                    assert_eq!(rows(&store, 3), expected, "cut at operation {operations}");
                 }
                 Err(Error::RowsLost(_)) => refusals += 1,
                 Err(other) => panic!("{other}"),

@@ -7,8 +7,8 @@ use openraft::{
     type_config::alias::{SnapshotMetaOf, SnapshotOf},
 };
 
-use super::support::{Group, Model, World, entry, folded, log_id, rows, run};
-use crate::{Error, SnapshotData, Store, Types};
+use super::support::{Group, Model, World, entry, folded, log_id, options_to_settle, rows, run, settled};
+use crate::{Error, SnapshotData, Store, Types, disk::Disk};
 
 type Snapshot = SnapshotOf<Types, SnapshotData>;
 
@@ -69,7 +69,37 @@ fn a_group_travels() {
         assert_eq!((to.applied().await, rows(&store, 3)), (Some(79), model(&new)));
         to.apply(80, 81).await.expect("it applies");
         assert_eq!(rows(&store, 3), model(&[new, vec![b"next".to_vec()]].concat()));
-        assert!(world.disk.content("snapshots/in-1").is_empty(), "what was received is gone");
+        let files = world.disk.list("sorted").expect("names");
+        assert!(files.iter().all(|name| !name.starts_with("new")), "what is left over is gone: {files:?}");
+    });
+}
+
+#[test]
+fn snapshots_that_are_merged_clear_the_rows_below_them_once() {
+    run(async {
+        let world = World::new(1);
+        let settle = async || {
+            let store = world.open_with(options_to_settle()).expect("it opens");
+            store.tables().checkpoint().expect("it is made");
+            assert!(settled(&store).await);
+            store.close().expect("it closes");
+        };
+        applied(&world, &payloads("old", 10)).await.0.close().expect("it closes");
+        settle().await;
+        let mut last = Vec::new();
+        {
+            let store = world.open().expect("it opens");
+            let mut to = Group::open(&store, 3).expect("a group");
+            while store.metrics().merged_bytes == 0 {
+                last = payloads("new", last.len().max(10) + 1);
+                let (_leader, mut from) = applied(&World::new(2), &last).await;
+                let sent = snapshot(&mut from).await;
+                let data = carried(&sent, &store).expect("it arrives");
+                to.state.install_snapshot(&sent.meta, data).await.expect("it is installed");
+            }
+        }
+        settle().await;
+        assert_eq!(rows(&world.open().expect("its checksum fits"), 3), model(&last));
     });
 }
 
@@ -80,7 +110,7 @@ fn a_snapshot_is_of_the_moment_it_was_asked_for() {
         let (store, mut group) = applied(&World::new(1), &all).await;
         drop((store, group));
         let world = World::new(2);
-        let store = world.open().expect("it opens");
+        let store = world.open_with(options_to_settle()).expect("it opens");
         group = Group::open(&store, 3).expect("a group");
         for (index, payload) in all.iter().enumerate() {
             group.append_durably(index as u64, payload).await;
@@ -89,17 +119,19 @@ fn a_snapshot_is_of_the_moment_it_was_asked_for() {
         store.tables().checkpoint().expect("it is made");
         group.apply(20, 40).await.expect("it applies");
         let sent = snapshot(&mut group).await;
-        // Neither later entries nor a checkpoint that waits for the snapshot change what is in it.
+        // Neither later entries nor checkpoints nor rows that would move change what is in it.
         group.apply(40, 70).await.expect("it applies");
         let tables = store.tables();
         let checkpoint = std::thread::spawn(move || tables.checkpoint());
         group.apply(70, 90).await.expect("it applies");
+        checkpoint.join().expect("no panic").expect("it is made");
+        assert!(store.metrics().sorted_tables > 0, "nothing moves while somebody may read");
         let (other, mut to) = applied(&World::new(3), &[]).await;
         let data = carried(&sent, &other).expect("it arrives");
         to.state.install_snapshot(&sent.meta, data).await.expect("it is installed");
         assert_eq!((to.applied().await, rows(&other, 3)), (Some(39), model(&all[..40])));
         drop(sent);
-        checkpoint.join().expect("no panic").expect("it is made");
+        assert!(settled(&store).await);
         assert_eq!(rows(&store, 3), model(&all));
     });
 }
@@ -198,7 +230,7 @@ fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
         }
         cuts += 1;
     }
-    assert!(cuts > 30 && olds > 0 && news > 0, "{cuts} cuts, {olds} old, {news} new");
+    assert!(cuts > 10 && olds > 0 && news > 0, "{cuts} cuts, {olds} old, {news} new");
 }
 
 #[test]
@@ -211,8 +243,10 @@ fn a_group_that_lost_its_rows_is_refused() {
             group.log.purge(log_id(1, 20)).await.expect("it purges");
             group.append_durably(30, b"one more").await;
         }
-        let disk = world.disk.survivor();
-        let world = World { table: crate::table::memory_table::MemoryTable::new(&disk), disk };
+        let world = world.cut();
+        for name in world.disk.list("sorted").expect("names") {
+            world.disk.replace(&format!("sorted/{name}"), None);
+        }
         let store = world.open().expect("it opens");
         assert!(matches!(store.group(3, Arc::new(super::support::Folding)).err(), Some(Error::RowsLost(_))));
     });

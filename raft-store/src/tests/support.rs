@@ -34,11 +34,34 @@ pub(crate) fn options() -> Options {
             log_bytes_max: u64::MAX,
             segments_min: 3,
         },
-        checkpoint: CheckpointOptions { overlay_bytes_max: 64 << 20, every: Duration::from_secs(3600) },
+        checkpoint: CheckpointOptions {
+            overlay_bytes_max: 64 << 20,
+            every: Duration::from_secs(3600),
+            tables_merged: 3,
+            sorted_bytes_max: u64::MAX,
+        },
         cache_bytes: 1 << 20,
         unsafe_tables: true,
         may_lack_end: false,
     }
+}
+
+/// The same, but rows go on into the durable table as soon as they can.
+pub(crate) fn options_to_settle() -> Options {
+    let mut options = options();
+    options.checkpoint.sorted_bytes_max = 0;
+    options
+}
+
+/// Waits until all checkpoints are in the durable table. False if that will not be.
+pub(crate) async fn settled(store: &Store) -> bool {
+    while store.metrics().sorted_tables > 0 {
+        if store.trouble().is_some() {
+            return false;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    true
 }
 
 /// A disk and a table under one power switch.

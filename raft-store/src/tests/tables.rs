@@ -15,7 +15,9 @@ use futures::stream;
 use openraft::storage::RaftStateMachine;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use super::support::{Folding, Group, Model, World, entry, folded, options, payload, rows, run};
+use super::support::{
+    Folding, Group, Model, World, entry, folded, options, options_to_settle, payload, rows, run, settled,
+};
 use crate::{
     Batch, Deferred, Error, KeyRange, Machine, Payload, StateMachine, Store, Value,
     table::{OrderedTable, Row, memory_table::MemoryTable, sled_table::SledTable},
@@ -174,7 +176,9 @@ async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
 fn scans_read_like_a_sorted_map_over_rows_in_memory() {
     run(async {
         for seed in 0..150 {
-            let store = World::new(seed).open().expect("it opens");
+            let mut options = options();
+            options.checkpoint.sorted_bytes_max = if seed % 2 == 0 { u64::MAX } else { seed * 100 };
+            let store = World::new(seed).open_with(options).expect("it opens");
             reads_like_a_sorted_map(seed, &store).await;
         }
     });
@@ -185,7 +189,7 @@ fn scans_read_like_a_sorted_map_over_sled() {
     run(async {
         for seed in 0..8 {
             let folder = tempfile::tempdir().expect("a folder");
-            let store = Store::open(folder.path(), options()).expect("it opens");
+            let store = Store::open(folder.path(), options_to_settle()).expect("it opens");
             reads_like_a_sorted_map(seed, &store).await;
         }
     });
@@ -401,13 +405,69 @@ fn rows_that_can_not_be_read_are_trouble_for_good() {
     run(async {
         let world = World::new(1);
         let base = Arc::new(Unreadable(world.table.clone()));
-        let store = Store::over(Arc::new(world.disk.clone()), base, options()).expect("it opens");
+        let store = Store::over(Arc::new(world.disk.clone()), base, options_to_settle()).expect("it opens");
+        Told::open(&store).apply(|batch| batch.put(b"other".to_vec(), Value::Bytes("row".into()))).await;
         let tables = store.tables();
+        tables.checkpoint().expect("it is made");
+        assert!(settled(&store).await);
         let read = std::thread::spawn(move || tables.get(b"key")).join();
         assert!(read.is_err(), "there is no answer");
         assert!(store.trouble().is_some_and(|trouble| !trouble.is_full && !trouble.may_pass));
         assert!(store.close().is_err());
     });
+}
+
+/// Nobody may go on behind rows that were not written, as if they were there.
+#[test]
+fn a_move_that_fails_is_made_again_by_the_next_start() {
+    run(async {
+        let world = World::new(1);
+        {
+            let base = Arc::new(FullOnce { inner: world.table.clone(), was_full: AtomicBool::new(false) });
+            let store =
+                Store::over(Arc::new(world.disk.clone()), base, options_to_settle()).expect("it opens");
+            Told::open(&store).apply(|batch| batch.put(b"key".to_vec(), Value::Bytes("row".into()))).await;
+            store.tables().checkpoint().expect("it is made");
+            assert!(!settled(&store).await, "a row could not be moved");
+            assert!(store.trouble().is_some_and(|trouble| !trouble.may_pass));
+        }
+        let store = world.open_with(options_to_settle()).expect("it opens");
+        assert!(settled(&store).await);
+        assert_eq!(store.tables().get(b"key").map(|value| value.to_bytes()), Some("row".into()));
+    });
+}
+
+/// A table that has no room for the first row of a machine.
+struct FullOnce {
+    inner: MemoryTable,
+    was_full: AtomicBool,
+}
+
+impl OrderedTable for FullOnce {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.inner.get(key)
+    }
+
+    fn range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        most: usize,
+        backward: bool,
+    ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
+        self.inner.range(from, to, most, backward)
+    }
+
+    fn write(&self, rows: &[Row]) -> Result<(), Error> {
+        if rows.iter().any(|(key, _)| key == b"ukey") && !self.was_full.swap(true, Ordering::Relaxed) {
+            return Err(Error::io("tables")(std::io::ErrorKind::StorageFull.into()));
+        }
+        self.inner.write(rows)
+    }
+
+    fn flush(&self) -> Result<(), Error> {
+        self.inner.flush()
+    }
 }
 
 /// A table whose rows have become unreadable.
@@ -440,8 +500,8 @@ impl OrderedTable for Unreadable {
     }
 }
 
-/// A checkpoint that is cut short at any point at all leaves rows of one index, and replaying the log over
-/// them leads to the rows that there would have been.
+/// A checkpoint that is cut short at any point at all, on its way into the durable table too, leaves rows of one index,
+/// and replaying the log over them leads to the rows that there would have been.
 #[test]
 fn a_power_cut_anywhere_in_a_checkpoint_leaves_rows_of_one_index() {
     let payload_of = |index: u64| format!("payload {index}").into_bytes();
@@ -452,20 +512,21 @@ fn a_power_cut_anywhere_in_a_checkpoint_leaves_rows_of_one_index() {
         let is_done = run(async {
             let world = World::new(operations);
             {
-                let store = world.open().expect("it opens");
+                let store = world.open_with(options_to_settle()).expect("it opens");
                 let mut group = Group::open(&store, 3).expect("a group");
                 for (index, payload) in payloads.iter().enumerate() {
                     group.append_durably(index as u64, payload).await;
                 }
                 group.apply(0, 25).await.expect("it applies");
                 store.tables().checkpoint().expect("it is made");
+                assert!(settled(&store).await);
                 group.apply(25, 55).await.expect("it applies");
                 world.disk.cut_after(operations);
-                if store.tables().checkpoint().is_ok() {
+                if store.tables().checkpoint().is_ok() && settled(&store).await {
                     return true;
                 }
             }
-            let store = world.cut().open().expect("it opens");
+            let store = world.cut().open_with(options_to_settle()).expect("it opens");
             let mut group = Group::open(&store, 3).expect("a group");
             let applied = group.applied().await.expect("something was applied") + 1;
             assert!(applied == 25 || applied == 55, "{applied}");
@@ -489,7 +550,7 @@ fn a_power_cut_anywhere_in_a_checkpoint_leaves_rows_of_one_index() {
 #[test]
 fn sled_and_the_log_together_lead_to_the_same_rows_after_a_kill() {
     run(async {
-        let folder = tempfile::tempdir().expect("a folder");
+        let (folder, options) = (tempfile::tempdir().expect("a folder"), options_to_settle);
         let payloads: Vec<Vec<u8>> =
             (0..200u32).map(|index| vec![index as u8; 1 + index as usize * 300]).collect();
         {

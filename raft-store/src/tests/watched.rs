@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::support::{Group, World, options, run};
+use super::support::{Group, World, options, options_to_settle, run};
 use crate::{
     Error, Store, Trouble,
     disk::{Disk, DiskFile, Lock, sim::SimDisk},
@@ -90,7 +90,7 @@ impl Disk for Brittle<SimDisk> {
         self.inner.create_folder(folder)
     }
 
-    /// Only whoever makes a segment opens a file once the store is open.
+    /// Only whoever makes a segment or a table opens a file once the store is open.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.touch().open(name)
     }
@@ -129,8 +129,8 @@ async fn trouble(store: &Store) -> Trouble {
 fn nobody_waits_for_a_checkpointer_that_died() {
     run(async {
         let (world, panics) = (World::new(1), Arc::new(AtomicBool::new(false)));
-        let table = Brittle { inner: world.table.clone(), panics: panics.clone() };
-        let store = Store::over(Arc::new(world.disk.clone()), Arc::new(table), options()).expect("it opens");
+        let disk = Brittle { inner: world.disk.clone(), panics: panics.clone() };
+        let store = Store::over(Arc::new(disk), Arc::new(world.table.clone()), options()).expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
         group.append_durably(0, b"applied").await;
         group.apply(0, 1).await.expect("it applies");
@@ -140,6 +140,25 @@ fn nobody_waits_for_a_checkpointer_that_died() {
         assert!(asked.await.expect("no panic").is_err(), "it is not made");
         let trouble = trouble(&store).await;
         assert!(!trouble.may_pass && trouble.why.contains("died"), "{trouble:?}");
+    });
+}
+
+#[test]
+fn that_compaction_died_is_trouble() {
+    run(async {
+        let (world, panics) = (World::new(1), Arc::new(AtomicBool::new(false)));
+        let table = Brittle { inner: world.table.clone(), panics: panics.clone() };
+        let store = Store::over(Arc::new(world.disk.clone()), Arc::new(table), options_to_settle());
+        let store = store.expect("it opens");
+        let mut group = Group::open(&store, 3).expect("a group");
+        group.append_durably(0, b"applied").await;
+        group.apply(0, 1).await.expect("it applies");
+        panics.store(true, Ordering::Relaxed);
+        let tables = store.tables();
+        let asked = tokio::task::spawn_blocking(move || tables.checkpoint());
+        asked.await.expect("no panic").expect("it is made");
+        let trouble = trouble(&store).await;
+        assert!(!trouble.may_pass && trouble.why.contains("compaction"), "{trouble:?}");
     });
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn open(
     numbers.sort_unstable();
     check_sequence(&numbers)?;
 
-    let mut reading = Reading { disk: &*disk, may_lack_end, groups: BTreeMap::new(), end: None };
+    let mut reading = Reading { disk: &*disk, may_lack_end, groups: BTreeMap::new(), last_write: None };
     let mut spare = None;
     for &number in &numbers {
         match reading.segment(number, Some(&number) == numbers.last())? {
@@ -44,7 +44,7 @@ pub(crate) fn open(
             Found::Spare(segment) => spare = Some(segment),
         }
     }
-    let Reading { groups, end, .. } = reading;
+    let Reading { groups, last_write, .. } = reading;
     for (group, found) in &groups {
         found.check(*group)?;
     }
@@ -53,7 +53,13 @@ pub(crate) fn open(
     for &number in numbers.iter().filter(|number| Some(**number) != spare.as_ref().map(|s| s.number)) {
         segments.insert(number, Arc::new(open_segment(&*disk, number)?));
     }
-    let current = end.and_then(|(number, at)| Some((segments.get(&number)?.clone(), at)));
+    let mut current = None;
+    if let Some(write) = last_write
+        && let Some(segment) = segments.get(&write.segment)
+    {
+        write.repeat(segment)?;
+        current = Some((segment.clone(), write.offset + write.bytes.len() as u64));
+    }
     let spares = Arc::new(Spares::new(spare, numbers.last().map_or(1, |last| last + 1)));
     let shared = Arc::new(Shared::new(disk.clone(), segments, spares.clone(), options));
     let standing = groups.iter().map(|(group, found)| (*group, found.standing.clone())).collect();
@@ -95,8 +101,23 @@ struct Reading<'a> {
     disk: &'a dyn Disk,
     may_lack_end: bool,
     groups: BTreeMap<u64, Recovered>,
-    /// Where the last segment that was begun ends.
-    end: Option<(u64, u64)>,
+    last_write: Option<LastWrite>,
+}
+
+/// The good records of the last write. The log ends with them.
+struct LastWrite {
+    segment: u64,
+    offset: u64,
+    bytes: Vec<u8>,
+}
+
+impl LastWrite {
+    /// Makes the write durable: a process that died before its sync left it in the page cache, and this one will
+    /// acknowledge it. A sync alone is not enough, since Linux takes pages for clean after a sync that failed.
+    fn repeat(&self, segment: &Segment) -> Result<(), Error> {
+        let written = segment.file.write_at(self.offset, &self.bytes);
+        written.and_then(|()| segment.file.sync_data()).map_err(Error::io(segment::path(self.segment)))
+    }
 }
 
 impl Reading<'_> {
@@ -119,17 +140,16 @@ impl Reading<'_> {
         let good = if is_begun { self.records(number, &content)? } else { segment::HEADER_BYTES as usize };
         let rest = &content[good..];
         let used = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        let rest = &rest[..used];
         if !is_begun && !is_last {
             return Err(corrupt(good, "it does not say how it begins, and later segments follow".to_owned()));
         }
-        if !rest.is_empty() && is_begun && !is_last && !self.is_untouched(number + 1)? {
+        if used > 0 && is_begun && !is_last && !self.is_untouched(number + 1)? {
             return Err(corrupt(good, "an unreadable record, and later segments follow".to_owned()));
         }
-        if let Some(later) = later_write(rest, good as u64) {
+        if let Some(later) = later_write(rest, used, good as u64) {
             return Err(corrupt(good, format!("an unreadable record, and a later write at byte {later}")));
         }
-        if !rest.is_empty() {
+        if used > 0 {
             let bad = good.max(readable);
             if is_torn(&content, bad) {
                 tracing::warn!(
@@ -149,7 +169,6 @@ impl Reading<'_> {
         if !is_begun {
             return Ok(Found::Spare(segment));
         }
-        self.end = Some((number, good as u64));
         Ok(Found::Begun)
     }
 
@@ -170,7 +189,9 @@ impl Reading<'_> {
     /// Takes in all good records, and says where they end.
     fn records(&mut self, number: u64, content: &[u8]) -> Result<usize, Error> {
         let mut at = segment::HEADER_BYTES as usize;
+        let mut batch = at;
         while let Some(record) = record::read(&content[at..]) {
+            batch = at.min(record.batch as usize);
             let place = Place { segment: number, offset: at as u64, bytes: record.bytes as u32 };
             if record.head.group != NO_GROUP {
                 let is_known = self.groups.contains_key(&record.head.group);
@@ -187,6 +208,8 @@ impl Reading<'_> {
             }
             at += record.bytes;
         }
+        self.last_write =
+            Some(LastWrite { segment: number, offset: batch as u64, bytes: content[batch..at].to_vec() });
         Ok(at)
     }
 }
@@ -225,10 +248,11 @@ fn is_torn(content: &[u8], at: usize) -> bool {
         .any(is_missing)
 }
 
-/// The offset of a good record in `rest` that was part of a write that began after `bad`.
-fn later_write(rest: &[u8], bad: u64) -> Option<u64> {
+/// The offset of a good record in `rest` that was part of a write that began after `bad`. Only zeros follow
+/// the `used` bytes, and a record may end with some of them.
+fn later_write(rest: &[u8], used: usize, bad: u64) -> Option<u64> {
     let is_later = |at: &usize| record::is_of_write(&rest[*at..], bad + 1..=bad + *at as u64);
-    (1..rest.len()).find(is_later).map(|at| bad + at as u64)
+    (1..used).find(is_later).map(|at| bad + at as u64)
 }
 
 impl Recovered {

@@ -20,6 +20,7 @@ const RUNS: [(&str, &[&str]); 2] =
 /// Arguments are passed on; see `tests/conformance/run.py --help`.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let server = tools::server_binary(workspace, Build::Checked)?;
+    tools::client_programs(workspace)?;
     let start = |name: &str, arguments: &[&str]| {
         let mut command = Command::new("python3");
         command.arg(workspace.path(FOLDER)).arg("--everlog").arg(&server).args(arguments);

@@ -34,6 +34,7 @@ const RULES: &[Rule] = &[
     Rule { name: "no long lines", check: text::long_lines },
     Rule { name: "no long files", check: text::long_files },
     Rule { name: "every source begins with the idea", check: text::module_docs },
+    Rule { name: "every public function of the client has an example", check: text::examples },
     Rule { name: "no dead files", check: dead::files },
     Rule { name: "every crate takes the lints and the version of the workspace", check: layers::manifests },
     Rule { name: "every crate depends only on what lies below it", check: layers::edges },

@@ -13,11 +13,10 @@ use crate::{
 };
 
 /// Where the integration tests are that are no chores of their own.
-const INTEGRATION: &[&str] = &["client", "node"];
+const INTEGRATION: &[&str] = &["client", "client/testing", "node"];
 
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let mut code =
-        workspace.cargo(["test", "--workspace", "--no-fail-fast", "--lib", "--bins", "--examples"]);
+    let mut code = workspace.cargo(["test", "--workspace", "--no-fail-fast", "--lib", "--bins"]);
     for folder in INTEGRATION {
         code.args(workspace.tests_in(folder)?);
     }

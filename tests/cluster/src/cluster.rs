@@ -267,14 +267,14 @@ pub fn binary() -> Result<PathBuf> {
         .context("there is no server to test: run `cargo x cluster`, or set EVERLOG_BIN")
 }
 
-/// Three free ports for each node.
+/// Three ports for each node.
 fn addresses() -> Result<Vec<node::Addresses>> {
     let addresses = |ports: &[u16]| node::Addresses {
         api: local(ports[0]),
         peer: local(ports[1]),
         metrics: local(ports[2]),
     };
-    Ok(ports::free(NODES * 3)?.chunks(3).map(addresses).collect())
+    Ok(ports::reserve(NODES * 3)?.chunks(3).map(addresses).collect())
 }
 
 fn local(port: u16) -> String {

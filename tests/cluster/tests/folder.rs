@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_process_is_refused() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::start_with(&[]).await?;
     // Other ports, so that the folder is all they would share.
     let second = refused(&cluster, 1, &["api", "peer", "metrics"])?;
     ensure!(said(&second).contains("in use"), "the refusal does not say why: {}", said(&second));
@@ -32,7 +32,7 @@ async fn a_second_process_is_refused() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_folder_of_another_node_is_refused() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+    let mut cluster = Cluster::start_with(&[]).await?;
     cluster.node(3).kill();
     let aside = cluster.node(3).folder.join("data-of-3");
     fs::rename(cluster.node(3).data_dir(), &aside)?;
@@ -53,7 +53,7 @@ async fn the_folder_of_another_node_is_refused() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_in_the_place_of_the_folder_is_refused() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+    let mut cluster = Cluster::start_with(&[]).await?;
     cluster.node(1).kill();
     let data = cluster.node(1).data_dir();
     let aside = cluster.node(1).folder.join("aside");
@@ -71,7 +71,7 @@ async fn a_file_in_the_place_of_the_folder_is_refused() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_folder_of_another_cluster_is_refused() -> Result<()> {
-    let (mut ours, mut theirs) = (Cluster::start().await?, Cluster::start().await?);
+    let (mut ours, mut theirs) = (Cluster::start_with(&[]).await?, Cluster::start_with(&[]).await?);
     ours.node(3).kill();
     theirs.node(3).kill();
     let aside = ours.node(3).folder.join("aside");
@@ -94,7 +94,7 @@ async fn the_folder_of_another_cluster_is_refused() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_folder_that_can_not_be_read_is_refused() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+    let mut cluster = Cluster::start_with(&[]).await?;
     cluster.node(2).kill();
     let data = cluster.node(2).data_dir();
     for unreadable in [data.clone(), data.join("log"), data.join("tables").join("db")] {

@@ -46,6 +46,9 @@ async fn a_start_waits_for_one_round() -> Result<()> {
             .context("no start")?;
     }
     expect("10 starts", rounds(&cluster).await? - before, 10)?;
+    // Followers may not have applied the last ones yet.
+    let rows = cluster.total("everlog_rows_written_total", "history").await?;
+    ensure!((10..=30).contains(&rows), "{rows} rows of histories on three nodes");
     cluster.passed()
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use everlog_cluster_tests::{
     api::{NAMESPACE, history},
-    cluster::{Cluster, metrics},
+    cluster::{Cluster, admin, metrics},
     scenario::Load,
     unique::unique,
 };
@@ -41,6 +41,46 @@ async fn a_leader_whose_disk_hangs() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_clock_jumps() -> Result<()> {
     let Some(mut cluster) = sick_cluster().await? else { return Ok(()) };
+    let waiting = start_in_an_hour(&cluster).await?;
+    let (sick, _) = cluster.busiest_leader().await?;
+    cluster.node(sick).set_clock_ahead(25 * HOUR)?;
+    let why = until_it_leads_nothing(&cluster, sick).await?;
+    ensure!(why.contains("ahead of"), "it does not say why: {why}");
+    cluster.node(sick).set_clock_ahead(Duration::ZERO)?;
+    cluster.wait_ready().await?;
+    none_has_begun(&cluster, &waiting).await?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_machine_whose_clock_is_set_late() -> Result<()> {
+    let Some(mut cluster) = sick_cluster().await? else { return Ok(()) };
+    let waiting = start_in_an_hour(&cluster).await?;
+    cluster.node(3).kill();
+    std::fs::remove_dir_all(cluster.node(3).data_dir())?;
+    cluster.node(3).set_clock_ahead(25 * HOUR)?;
+    cluster.node(3).start()?;
+    let deadline = Instant::now() + GIVES_WAY_LIMIT;
+    while !std::fs::read_to_string(cluster.node(3).log_file())?.contains("ahead of those") {
+        ensure!(Instant::now() < deadline, "it does not notice its clock");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    cluster.node(3).set_clock_ahead(Duration::ZERO)?;
+    cluster.wait_ready().await?;
+    for shard in cluster.leaders().await.into_keys() {
+        // The leader may not know yet that the node has caught up.
+        while let Err(refused) = admin::transfer_leader(&cluster, shard, 3).await {
+            ensure!(Instant::now() < deadline + GIVES_WAY_LIMIT, refused);
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+    tokio::time::sleep(AFTER).await;
+    none_has_begun(&cluster, &waiting).await?;
+    cluster.passed()
+}
+
+/// Starts workflows with a delay, and returns their ids.
+async fn start_in_an_hour(cluster: &Cluster) -> Result<Vec<String>> {
     let api = cluster.api()?;
     let mut waiting = Vec::new();
     for _ in 0..20 {
@@ -57,17 +97,16 @@ async fn a_leader_whose_clock_jumps() -> Result<()> {
         api.node(0).start_workflow_execution(start).await?;
         waiting.push(workflow_id);
     }
-    let (sick, _) = cluster.busiest_leader().await?;
-    cluster.node(sick).set_clock_ahead(25 * HOUR)?;
-    let why = until_it_leads_nothing(&cluster, sick).await?;
-    ensure!(why.contains("ahead of"), "it does not say why: {why}");
-    cluster.node(sick).set_clock_ahead(Duration::ZERO)?;
-    cluster.wait_ready().await?;
+    Ok(waiting)
+}
+
+async fn none_has_begun(cluster: &Cluster, waiting: &[String]) -> Result<()> {
+    let api = cluster.api()?;
     for workflow_id in waiting {
-        let events = history(api.node(0), &workflow_id, "").await?.len();
+        let events = history(api.node(0), workflow_id, "").await?.len();
         ensure!(events == 1, "{workflow_id} has {events} events, and was to wait for an hour");
     }
-    cluster.passed()
+    Ok(())
 }
 
 async fn sick_cluster() -> Result<Option<Cluster>> {

@@ -52,3 +52,21 @@ class Program:
 def package_name(package: pathlib.Path) -> str:
     lines = (package / "Cargo.toml").read_text().splitlines()
     return next(line.split('"')[1] for line in lines if line.startswith("name = "))
+
+
+def built_server() -> pathlib.Path:
+    """What `cargo build` left, the release build first."""
+    root = pathlib.Path(__file__).resolve().parents[3]
+    target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", root / "target"))
+    for profile in ("release", "debug"):
+        if (target / profile / "everlog").exists():
+            return target / profile / "everlog"
+    sys.exit("no server under test: build everlog, or give --server, --everlog or --against-itself")
+
+
+def beside_server(options, name) -> str:
+    """A program of our workspace, which `cargo x conformance` builds beside the server."""
+    path = pathlib.Path(options.everlog or built_server()).resolve().parent / name
+    if not path.exists():
+        sys.exit(f"{path} is not built: run `cargo x conformance`")
+    return str(path)

@@ -2,15 +2,16 @@
 
 import argparse
 import contextlib
+import importlib
 import os
 import pathlib
 import signal
 import sys
 
-from harness import environment, servers
+from harness import cargo, environment, servers
 from harness.report import Report, known_differences
 
-PARTS = ("differential", "sdk", "cli")
+PARTS = ("differential", "sdk", "cli", "replay", "examples")
 # Only if they are asked for: they need a browser.
 MORE_PARTS = ("ui",)
 
@@ -25,14 +26,14 @@ def main() -> int:
         return fetch_ui(options.ui_assets)
     # Two real servers have no differences, known or not.
     report = Report(known={} if options.against_itself else known_differences())
-    if "sdk" in options.parts:
+    if {"sdk", "replay"} & set(options.parts):
         from sdk import runner
 
         runner.prepare()
     with contextlib.ExitStack() as stack:
         subject = stack.enter_context(subject_server(options))
         judge = None
-        if any(part in options.parts for part in ("differential", "cli")):
+        if any(part in options.parts for part in ("differential", "cli", "examples")):
             judge = stack.enter_context(judge_server(options))
         for part in options.parts:
             run_part(part, judge, subject, options, report)
@@ -46,7 +47,7 @@ def parse(arguments):
         "against the server under test and, where answers are compared, the real Temporal "
         "development server (the judge).",
     )
-    parser.add_argument("parts", nargs="*", metavar="PART", help="differential, sdk, cli or all (default); ui")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} or all (default); ui")
     under_test = parser.add_mutually_exclusive_group()
     under_test.add_argument(
         "--server", metavar="HOST:PORT[,HOST:PORT..]", help="the server under test, already running"
@@ -88,7 +89,10 @@ def subject_server(options):
     if options.against_itself:
         return servers.real("subject", with_ui="ui" in options.parts)
     ui = ui_assets() if "ui" in options.parts else None
-    return servers.everlog(options.everlog or built_binary(), options.nodes, ui=ui)
+    binary = pathlib.Path(options.everlog or cargo.built_server()).resolve()
+    # For programs that start a server of their own.
+    os.environ["EVERLOG"] = str(binary)
+    return servers.everlog(binary, options.nodes, ui=ui)
 
 
 def ui_assets() -> pathlib.Path:
@@ -113,25 +117,8 @@ def judge_server(options):
     return servers.running("judge", [options.judge]) if options.judge else servers.real("judge")
 
 
-def built_binary() -> pathlib.Path:
-    """What `cargo build` left, the release build first."""
-    root = pathlib.Path(__file__).resolve().parents[3]
-    target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", root / "target"))
-    for profile in ("release", "debug"):
-        if (target / profile / "everlog").exists():
-            return target / profile / "everlog"
-    sys.exit("no server under test: build everlog, or give --server, --everlog or --against-itself")
-
-
 def run_part(part, judge, subject, options, report):
-    if part == "differential":
-        from differential import runner
-    elif part == "sdk":
-        from sdk import runner
-    elif part == "ui":
-        from ui import runner
-    else:
-        from cli import runner
+    runner = importlib.import_module(f"{part}.runner")
     runner.run(judge, subject, options, report)
     if part == "differential":
         run_lowered(runner, options, report)
@@ -150,7 +137,7 @@ def run_lowered(runner, options, report):
     if options.against_itself:
         server = servers.real("subject", switched_on=settings)
     else:
-        server = servers.everlog(options.everlog or built_binary(), options.nodes, switched_on=settings)
+        server = servers.everlog(options.everlog or cargo.built_server(), options.nodes, switched_on=settings)
     with servers.real("judge", switched_on=settings) as judge, server as subject:
         runner.run(judge, subject, options, report, lowered=True)
 

@@ -46,7 +46,11 @@ JUDGE_SETTINGS = {
 }
 # Off by default, and switched on by the same key on both servers. What they say while it is off, servers of their
 # own are asked for (`Server.by_default`).
-SWITCHED_ON = {"nexusoperation.enableStandalone": "true", "frontend.WorkflowPauseEnabled": "true"}
+SWITCHED_ON = {
+    "nexusoperation.enableStandalone": "true",
+    "frontend.WorkflowPauseEnabled": "true",
+    "frontend.WorkflowTimeSkippingEnabled": "true",
+}
 
 
 class Server:

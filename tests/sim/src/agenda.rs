@@ -6,6 +6,7 @@ use everlog_engine::{
     base::{key::RunKey, reject::Reject, time::Time},
     queue::{Match, Poller, QueueKey, Task, TaskKey},
     runs::{reply::Reply, request::Request},
+    shard::NoRoom,
     subject::SubjectRequest,
 };
 use everlog_proto::api::history::v1::HistoryEvent;
@@ -151,6 +152,7 @@ pub enum Message {
     Request { request: Box<SubjectRequest>, asker: Asker, hops: u32 },
     Offer { key: QueueKey, task: Task },
     OfferRefused { run: RunKey },
+    NoRoom(NoRoom),
     Poll { key: QueueKey, poller: Box<Poller>, by: PollBy, hops: u32 },
     CancelPoll { by: PollBy },
     TaskRefused { key: TaskKey, request: Box<Request> },

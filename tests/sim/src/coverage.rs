@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// What has to come up in a few hundred seeds, or a green run says little.
-const REQUIRED: [&str; 100] = [
+const REQUIRED: [&str; 101] = [
     "a buffered event got its place",
     "a call to a handler was lost",
     "a call to a handler was made twice",
@@ -11,6 +11,7 @@ const REQUIRED: [&str; 100] = [
     "a child ended",
     "a child was terminated by its parent's close",
     "a message between workflows was refused and repeated",
+    "a sender did not hear what became of its message",
     "a signal reached another workflow",
     "a close met an event that its worker had not seen",
     "a completion had a bad command",

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, time::Duration};
 use everlog_engine::{base::reject::Reject, runs::reply::Reply};
 use everlog_engine::{
     base::{key::WorkflowKey, time::proto_duration},
-    runs::request::Request,
+    runs::request::{Request, Until},
     shard::World,
 };
 use everlog_proto::api::{
@@ -326,13 +326,8 @@ impl Sim {
             OpKind::Read => Request::Read { run_id },
             OpKind::Watch => {
                 let (seen, until_closed) = (self.random.below(20) as i64, self.random.chance(0.3));
-                Request::Watch {
-                    run_id,
-                    seen,
-                    until_closed,
-                    until_paused: true,
-                    timeout_ms: WATCH_TIMEOUT_MS,
-                }
+                let until = if until_closed { Until::Rests } else { Until::Events(seen) };
+                Request::Watch { run_id, until, timeout_ms: WATCH_TIMEOUT_MS }
             }
             OpKind::ResetSticky => Request::ResetSticky { run_id },
             OpKind::Pause => Request::PauseWorkflow(Box::new(PauseWorkflowExecutionRequest {

@@ -32,6 +32,8 @@ pub struct Settings {
     pub answer_doubled: f64,
     pub sticky: bool,
     pub inline_tasks: bool,
+    /// What became of a message between workflows does not reach its sender.
+    pub outcome_lost: f64,
     /// Clocks of nodes differ by at most this much.
     pub clock_skew: Duration,
     /// How far a follower may lag behind what is committed.
@@ -70,6 +72,7 @@ impl Settings {
             answer_doubled: rate(random, 0.10),
             sticky: random.chance(0.75),
             inline_tasks: random.chance(0.5),
+            outcome_lost: rate(random, 0.3),
             clock_skew: if random.chance(0.5) { Duration::ZERO } else { random.millis(1, 300) },
             apply_lag_ms_max: *random.pick(&[2, 20, 400]),
         }

@@ -143,6 +143,12 @@ impl Sim {
         if !self.is_life(node, life) {
             return;
         }
+        if self.strikes(self.settings.outcome_lost) {
+            self.coverage.hit("a sender did not hear what became of its message");
+            let (run, at) = (message.from, self.now + self.random.millis(0, 3_000));
+            self.agenda.plan(at, Event::Arrive { node, message: Message::OfferRefused { run } });
+            return;
+        }
         let Ok(Reply::Message(outcome)) = reply else {
             self.coverage.hit("a message between workflows was refused and repeated");
             let run = message.from;
@@ -181,6 +187,10 @@ impl Sim {
             Message::OfferRefused { run } => {
                 let shard = self.shard_of(&run.workflow);
                 self.push_input(node, shard, Input::OfferRefused { run });
+            }
+            Message::NoRoom(refusal) => {
+                let shard = self.shard_of(&refusal.run.workflow);
+                self.push_input(node, shard, Input::NoRoom(refusal));
             }
             Message::Poll { key, poller, by, hops } => self.poll_arrives(node, key, *poller, by, hops),
             Message::CancelPoll { by } => {
@@ -373,6 +383,13 @@ impl Sim {
                 | queue::Output::PollerRefused { poller, .. } => {
                     if let Some(by) = self.nodes[node].polls.remove(&poller.id) {
                         self.poll_ends(by, None);
+                    }
+                }
+                queue::Output::TaskRefused { queue, task, reason: queue::Refusal::Full } => {
+                    let refusal = queue.has_no_room(task);
+                    let shard = self.shard_of(&refusal.run.workflow);
+                    if let Some(leader) = self.nodes[node].shells[shard].known_leader {
+                        self.send(Some(node), leader, Message::NoRoom(refusal));
                     }
                 }
                 queue::Output::TaskRefused { task, reason, .. } => {

@@ -343,9 +343,10 @@ fn doubled(message: &Message) -> Option<Message> {
         Message::Request { request, hops, .. } => {
             Some(Message::Request { request: request.clone(), asker: Asker::Nobody, hops: *hops })
         }
-        Message::Offer { .. } | Message::OfferRefused { .. } | Message::TaskRefused { .. } => {
-            Some(message.clone())
-        }
+        Message::Offer { .. }
+        | Message::OfferRefused { .. }
+        | Message::NoRoom(_)
+        | Message::TaskRefused { .. } => Some(message.clone()),
         Message::Poll { .. } | Message::CancelPoll { .. } => None,
     }
 }

@@ -4,35 +4,43 @@ use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
 use std::time::{Duration, SystemTime};
 
-use everlog_proto::api::common::v1::{Payload, Payloads};
+use everlog_proto::api::common::v1::{Header, Payload, Payloads};
+use everlog_proto::api::failure::v1::Failure;
 
-use super::{LocalTask, Phase, QueryHandler, Recorded, Resolution, RunState, Slot, Ticket};
+use super::{
+    CARRIED_BYTES_MAX, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded, Resolution,
+    RunState, Slot, Ticket, UpdateCheck, Updates, weight,
+};
 use crate::activity::ActivityOptions;
-use crate::error::Cancelled;
+use crate::codec;
+use crate::error::{CallError, Cancelled, Error};
 use crate::random::Random;
 use crate::replay::check::Divergence;
-use crate::replay::command::{Command, ContinueAsNew, ScheduleActivity};
+use crate::replay::command::{CallSite, Command, ContinueAsNew};
+use crate::replay::seq::{Seq, Series};
 
 impl RunState {
-    pub(crate) fn start_timer(&self, after: Duration) -> Ticket {
-        self.begin(format!("sleep({after:?})"), |seq| Command::StartTimer { seq, after, summary: None })
+    pub(crate) fn start_timer(&self, after: Duration, at: CallSite) -> Ticket {
+        self.begin(Series::Timer, format!("sleep({after:?})"), at, |seq| Command::StartTimer {
+            seq,
+            after,
+            summary: None,
+        })
     }
 
-    pub(crate) fn schedule_activity(
-        &self,
-        what: String,
-        make: impl FnOnce(u64) -> ScheduleActivity,
-    ) -> Ticket {
-        self.begin(what, |seq| Command::ScheduleActivity(Box::new(make(seq))))
+    /// The id of a child that is given none.
+    pub(crate) fn child_id(&self) -> String {
+        self.inner.borrow_mut().child_ids.uuid().to_string()
     }
 
-    pub(crate) fn start_local(&self, name: &str, input: Payloads, options: ActivityOptions) -> Ticket {
-        let ticket = self.ticket();
+    pub(crate) fn start_local(&self, call: LocalCall, options: ActivityOptions) -> Ticket {
+        let ticket = self.ticket(Series::Activity);
         let inner = &mut *self.inner.borrow_mut();
-        inner.last_call = format!("local({name})");
+        inner.last_call = LastCall::new(format!("local({})", call.name), Some(call.at));
         if !ticket.refused {
-            let task = LocalTask { seq: ticket.seq, name: name.into(), input, options };
-            inner.add_slot(ticket.seq, format!("local activity {name}"), Phase::LocalWaiting(Box::new(task)));
+            let what = format!("local activity {}", call.name);
+            let task = LocalTask { seq: ticket.seq, call, options };
+            inner.add_slot(ticket.seq, what, Phase::LocalWaiting(Box::new(task)));
         }
         ticket
     }
@@ -66,11 +74,44 @@ impl RunState {
             return Poll::Ready(Ok(resolution));
         }
         if inner.cancelled && !ticket.shielded {
-            inner.abandon(ticket.seq);
-            return Poll::Ready(Err(Cancelled));
+            if !matches!(&slot.phase, Phase::Issued { kind, .. } if kind.stops_slowly()) {
+                inner.abandon(ticket.seq);
+                return Poll::Ready(Err(Cancelled));
+            }
+            if !std::mem::replace(&mut slot.stopping, true) {
+                inner.given_up.insert(ticket.seq);
+            }
         }
         slot.waker = Some(waker.clone());
         Poll::Pending
+    }
+
+    /// Ready when a child runs, or is known never to.
+    pub(crate) fn poll_started(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<(), CallError<Error>>> {
+        {
+            let inner = &mut *self.inner.borrow_mut();
+            match inner.slots.get(&ticket.seq).map(|slot| &slot.phase) {
+                Some(Phase::Issued { kind: Kind::Child { is_started: true, .. }, .. }) => {
+                    return Poll::Ready(Ok(()));
+                }
+                Some(Phase::Done(Resolution::Refused(error))) => {
+                    return Poll::Ready(Err(CallError::Other((**error).clone())));
+                }
+                Some(Phase::Done(_)) => return Poll::Ready(Ok(())),
+                _ => {}
+            }
+        }
+        self.poll_slot(ticket, waker).map(|_| Err(CallError::Cancelled))
+    }
+
+    /// The code does not wait for it, and lets it go on.
+    pub(crate) fn detach(&self, ticket: Ticket) {
+        let inner = &mut *self.inner.borrow_mut();
+        match inner.slots.get_mut(&ticket.seq) {
+            Some(Slot { phase: Phase::Done(_), .. }) => drop(inner.slots.remove(&ticket.seq)),
+            Some(slot) => slot.abandoned = true,
+            None => {}
+        }
     }
 
     /// The code has dropped a future that was not finished.
@@ -102,10 +143,42 @@ impl RunState {
         if inner.cancelled && !shielded {
             return Poll::Ready(Err(Cancelled));
         }
-        match channel.queue.pop_front() {
+        if channel.queue.is_empty() {
+            channel.waits.insert(wait, waker.clone());
+        }
+        match inner.take_message(name) {
             Some(input) => {
-                inner.last_call = format!("signal {name:?} received");
+                inner.last_call = LastCall::new(format!("signal {name:?} received"), None);
                 Poll::Ready(Ok(input))
+            }
+            None => Poll::Pending,
+        }
+    }
+
+    /// Takes the updates of one name from now on.
+    pub(crate) fn take_updates(&self, name: &str, check: UpdateCheck) {
+        let inner = &mut *self.inner.borrow_mut();
+        let channel = inner.updates.remove(name).map(|updates| updates.channel).unwrap_or_default();
+        inner.updates.insert(name.to_owned(), Updates { check, channel });
+    }
+
+    pub(crate) fn poll_update(
+        &self,
+        name: &str,
+        wait: u64,
+        shielded: bool,
+        waker: &Waker,
+    ) -> Poll<Result<(String, Payloads), Cancelled>> {
+        let inner = &mut *self.inner.borrow_mut();
+        let Some(Updates { channel, .. }) = inner.updates.get_mut(name) else { return Poll::Pending };
+        channel.waits.remove(&wait);
+        if inner.cancelled && !shielded {
+            return Poll::Ready(Err(Cancelled));
+        }
+        match channel.queue.pop_front() {
+            Some(update) => {
+                inner.last_call = LastCall::new(format!("update {name:?} received"), None);
+                Poll::Ready(Ok(update))
             }
             None => {
                 channel.waits.insert(wait, waker.clone());
@@ -114,9 +187,53 @@ impl RunState {
         }
     }
 
-    /// Takes a message if there is one, without waiting.
+    pub(crate) fn forget_update_wait(&self, name: &str, wait: u64) {
+        if let Ok(mut inner) = self.inner.try_borrow_mut()
+            && let Some(updates) = inner.updates.get_mut(name)
+        {
+            updates.channel.waits.remove(&wait);
+        }
+    }
+
+    /// Answers an update. Not while the workflow itself is dropped: what it has not answered then, the server does.
+    pub(crate) fn answer_update(&self, id: String, outcome: Result<Payloads, Box<Failure>>) {
+        if let Ok(mut inner) = self.inner.try_borrow_mut()
+            && !inner.closing
+        {
+            inner.push(Command::AnswerUpdate { id, outcome });
+        }
+    }
+
+    /// A field of the header.
+    pub(crate) fn header(&self, name: &str) -> Option<Payload> {
+        self.inner.borrow().kept.header.get(name).cloned()
+    }
+
+    /// The header, for what the workflow starts.
+    pub(crate) fn header_to_wire(&self) -> Option<Header> {
+        let fields = &self.inner.borrow().kept.header;
+        (!fields.is_empty()).then(|| Header { fields: fields.clone().into_iter().collect() })
+    }
+
+    /// A field of the memo.
+    pub(crate) fn memo(&self, name: &str) -> Option<Payload> {
+        self.inner.borrow().kept.memo.get(name).cloned()
+    }
+
+    /// A search attribute.
+    pub(crate) fn search_attribute(&self, name: &str) -> Option<Payload> {
+        self.inner.borrow().kept.search_attributes.get(name).cloned()
+    }
+
+    /// Takes a message if there is one, without waiting. Those later in the step count: the server lets the run
+    /// close once it has handed them over.
     pub(crate) fn try_signal(&self, name: &str) -> Option<Payloads> {
-        self.inner.borrow_mut().channels.get_mut(name)?.queue.pop_front()
+        let inner = &mut *self.inner.borrow_mut();
+        inner.take_message(name).or_else(|| {
+            let (_, input) = inner.upcoming.get_mut(name)?.pop_front()?;
+            inner.unread_bytes -= weight(&input);
+            Some(input)
+        })
     }
 
     pub(crate) fn forget_signal_wait(&self, name: &str, wait: u64) {
@@ -144,16 +261,16 @@ impl RunState {
 
     /// The recorded value of a side effect, or the word to compute it. `None` means that the history
     /// disagrees; the caller then waits for ever, and the engine reports it.
-    pub(crate) fn value(&self, name: &str) -> (u64, Option<Recorded>) {
+    pub(crate) fn value(&self, name: &str) -> (Seq, Option<Recorded>) {
         let inner = &mut *self.inner.borrow_mut();
-        let seq = inner.take_seq();
-        inner.last_call = format!("run({name:?})");
+        let seq = inner.counters.next(Series::Value);
+        inner.last_call = LastCall::new(format!("run({name:?})"), None);
         if !inner.replaying {
             return (seq, Some(Recorded::Compute));
         }
         match inner.ahead.values.remove(&seq) {
             Some((recorded, data)) if recorded == name => {
-                inner.commands.push(Command::Value { seq, name: name.to_owned(), data: data.clone() });
+                inner.push(Command::Value { seq, name: name.to_owned(), data: data.clone() });
                 (seq, Some(Recorded::Known(data)))
             }
             other => {
@@ -165,16 +282,16 @@ impl RunState {
                     event_id: inner.ahead.closing_event_id,
                     recorded,
                     produced: format!("RecordMarker(value {name:?}, id {seq})"),
-                    after: inner.last_call.clone(),
+                    after: inner.last_call.to_string(),
                 }));
                 (seq, None)
             }
         }
     }
 
-    pub(crate) fn record_value(&self, seq: u64, name: &str, data: Payload) {
+    pub(crate) fn record_value(&self, seq: Seq, name: &str, data: Payload) {
         let command = Command::Value { seq, name: name.to_owned(), data };
-        self.inner.borrow_mut().commands.push(command);
+        self.inner.borrow_mut().push(command);
     }
 
     pub(crate) fn patched(&self, id: &str, deprecated: bool) -> bool {
@@ -185,22 +302,45 @@ impl RunState {
         let new_code = deprecated || !inner.replaying || inner.ahead.patches.contains(id);
         inner.patches.insert(id.to_owned(), new_code);
         if new_code {
-            inner.commands.push(Command::Patch { id: id.to_owned(), deprecated });
+            inner.push(Command::Patch { id: id.to_owned(), deprecated });
         }
         new_code
     }
 
     pub(crate) fn upsert_search_attributes(&self, fields: BTreeMap<String, Payload>) {
-        self.inner.borrow_mut().commands.push(Command::SearchAttributes(fields));
+        let inner = &mut *self.inner.borrow_mut();
+        inner.kept.search_attributes.extend(fields.clone());
+        // Nothing takes an attribute away.
+        inner.kept.search_attributes.retain(|_, value| !value.data.is_empty());
+        inner.push(Command::SearchAttributes(fields));
     }
 
-    pub(crate) fn continue_as_new(&self, mut next: ContinueAsNew) {
+    pub(crate) fn upsert_memo(&self, fields: BTreeMap<String, Payload>) {
         let inner = &mut *self.inner.borrow_mut();
-        inner.last_call = "continue_as_new".into();
-        if next.queue.is_empty() {
-            next.queue = self.info.task_queue.clone();
+        inner.kept.memo.extend(fields.clone());
+        inner.kept.memo.retain(|key, value| !(fields.contains_key(key) && codec::is_nothing(value)));
+        inner.push(Command::Memo(fields));
+    }
+
+    /// The next run, with all that it keeps.
+    pub(crate) fn next_run_of(&self, workflow: &str, input: Payloads) -> ContinueAsNew {
+        ContinueAsNew {
+            workflow: workflow.to_owned(),
+            queue: self.info.task_queue.clone(),
+            input,
+            ..self.inner.borrow().kept.clone()
         }
+    }
+
+    pub(crate) fn continue_as_new(&self, next: ContinueAsNew) {
+        let inner = &mut *self.inner.borrow_mut();
+        inner.last_call = LastCall::new("continue_as_new", None);
         inner.next_run = Some(next);
+    }
+
+    /// Whether the next run can be given all messages that nobody has received.
+    pub(crate) fn can_carry_unread(&self) -> bool {
+        self.inner.borrow().unread_bytes <= CARRIED_BYTES_MAX
     }
 
     pub(crate) fn publish(&self, state: Payload) {
@@ -232,18 +372,25 @@ impl RunState {
         draw(&mut self.inner.borrow_mut().random)
     }
 
-    fn ticket(&self) -> Ticket {
+    fn ticket(&self, series: Series) -> Ticket {
         let shielded = self.shields.get() > 0;
         let inner = &mut *self.inner.borrow_mut();
-        Ticket { seq: inner.take_seq(), shielded, refused: inner.cancelled && !shielded }
+        Ticket { seq: inner.counters.next(series), shielded, refused: inner.cancelled && !shielded }
     }
 
-    fn begin(&self, what: String, make: impl FnOnce(u64) -> Command) -> Ticket {
-        let ticket = self.ticket();
+    /// Adds a command that begins something.
+    pub(crate) fn begin(
+        &self,
+        series: Series,
+        what: String,
+        at: CallSite,
+        make: impl FnOnce(Seq) -> Command,
+    ) -> Ticket {
+        let ticket = self.ticket(series);
         let inner = &mut *self.inner.borrow_mut();
-        inner.last_call.clone_from(&what);
+        inner.last_call = LastCall::new(what.clone(), Some(at));
         if !ticket.refused {
-            inner.commands.push(make(ticket.seq));
+            inner.push(make(ticket.seq));
             inner.add_slot(ticket.seq, what, Phase::Queued);
         }
         ticket

@@ -1,13 +1,20 @@
 //! What the engine does to the shared state, when it applies events.
 
+use std::rc::Rc;
 use std::task::Waker;
 
 use everlog_proto::api::common::v1::{Payload, Payloads};
+use everlog_proto::api::history::v1::history_event::Attributes;
 
-use super::{Ahead, Kind, LocalTask, Phase, QueryHandler, Resolution, RunState, Slot};
+use super::{
+    Ahead, Channel, Inner, Kind, LocalCall, LocalTask, Phase, QueryHandler, Resolution, RunState, Slot,
+    UpdateCheck, generators, weight,
+};
 use crate::replay::check::Divergence;
 use crate::replay::command::{Command, ContinueAsNew};
 use crate::replay::history::Opening;
+use crate::replay::seq::Seq;
+use crate::replay::update::Update;
 
 impl RunState {
     pub(in crate::replay) fn open(&self, opening: &Opening, replaying: bool, ahead: Ahead) {
@@ -18,10 +25,24 @@ impl RunState {
         inner.history_size_bytes = opening.history_size_bytes;
         inner.suggest_continue_as_new = opening.suggest_continue_as_new;
         inner.ahead = ahead;
+        if let Some(run_id) = &opening.reset_run_id {
+            (inner.random, inner.child_ids) = generators(run_id);
+        }
+        for event in &opening.events {
+            if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes {
+                let input = signal.input.clone().unwrap_or_default();
+                inner.unread_bytes += weight(&input);
+                inner
+                    .upcoming
+                    .entry(signal.signal_name.clone())
+                    .or_default()
+                    .push_back((event.event_id, input));
+            }
+        }
     }
 
     /// Resolves a future. False if there is none with this number that could be resolved.
-    pub(in crate::replay) fn resolve(&self, seq: u64, resolution: Resolution) -> bool {
+    pub(in crate::replay) fn resolve(&self, seq: Seq, resolution: Resolution) -> bool {
         let inner = &mut *self.inner.borrow_mut();
         let Some(slot) = inner.slots.get_mut(&seq) else { return false };
         // What is finished need not, and may not, be cancelled any more.
@@ -37,29 +58,71 @@ impl RunState {
         true
     }
 
-    pub(in crate::replay) fn resolve_activity(
-        &self,
-        scheduled_event_id: i64,
-        resolution: Resolution,
-    ) -> bool {
-        let seq = self.inner.borrow_mut().activities.remove(&scheduled_event_id);
+    /// Resolves the future that an event began. False if there is none.
+    pub(in crate::replay) fn resolve_begun(&self, begun_event_id: i64, resolution: Resolution) -> bool {
+        let seq = self.inner.borrow_mut().begun.remove(&begun_event_id);
         seq.is_some_and(|seq| self.resolve(seq, resolution))
     }
 
+    /// A child runs. If it has been given up meanwhile, it can be told now.
+    pub(in crate::replay) fn child_started(&self, initiated_event_id: i64) -> bool {
+        let inner = &mut *self.inner.borrow_mut();
+        let Some(&seq) = inner.begun.get(&initiated_event_id) else { return false };
+        let Some(slot) = inner.slots.get_mut(&seq) else { return false };
+        if let Phase::Issued { kind: Kind::Child { is_started, .. }, .. } = &mut slot.phase {
+            *is_started = true;
+        }
+        if slot.stopping {
+            inner.given_up.insert(seq);
+        }
+        if let Some(waker) = slot.waker.take() {
+            waker.wake();
+        }
+        true
+    }
+
+    /// The check of the updates of one name, if the workflow takes them.
+    pub(in crate::replay) fn update_check(&self, name: &str) -> Result<UpdateCheck, String> {
+        let inner = self.inner.borrow();
+        inner.updates.get(name).map(|updates| Rc::clone(&updates.check)).ok_or_else(|| {
+            let known: Vec<_> = inner.updates.keys().map(String::as_str).collect();
+            format!("unknown update {name:?}; this workflow takes: {}", known.join(", "))
+        })
+    }
+
+    /// Hands an update to the code, if it takes those of this name.
+    pub(in crate::replay) fn accept_update(&self, update: Update) {
+        let inner = &mut *self.inner.borrow_mut();
+        let (name, input) = update.input();
+        if let Some(updates) = inner.updates.get_mut(&name) {
+            updates.channel.push((update.id.clone(), input));
+            inner.commands.push(Command::AcceptUpdate(Box::new(update)));
+        }
+    }
+
+    /// The event of a signal is reached. The code may have taken it before.
+    pub(in crate::replay) fn reach_signal(&self, name: &str, event_id: i64) {
+        let inner = &mut *self.inner.borrow_mut();
+        if let Some((_, input)) =
+            inner.upcoming.get_mut(name).and_then(|all| all.pop_front_if(|(id, _)| *id == event_id))
+        {
+            inner.channels.entry(name.to_owned()).or_default().push(input);
+        }
+    }
+
+    /// A message that the run before has not received.
     pub(in crate::replay) fn deliver(&self, name: &str, input: Payloads) {
         let inner = &mut *self.inner.borrow_mut();
-        let channel = inner.channels.entry(name.to_owned()).or_default();
-        channel.queue.push_back(input);
-        std::mem::take(&mut channel.waits).into_values().for_each(Waker::wake);
+        inner.unread_bytes += weight(&input);
+        inner.channels.entry(name.to_owned()).or_default().push(input);
     }
 
     pub(in crate::replay) fn cancel(&self) {
         let inner = &mut *self.inner.borrow_mut();
         inner.cancelled = true;
         std::mem::take(&mut inner.cancel_waits).into_values().for_each(Waker::wake);
-        for channel in inner.channels.values_mut() {
-            std::mem::take(&mut channel.waits).into_values().for_each(Waker::wake);
-        }
+        inner.channels.values_mut().for_each(Channel::wake_all);
+        inner.updates.values_mut().for_each(|updates| updates.channel.wake_all());
         inner.slots.values_mut().filter_map(|slot| slot.waker.take()).for_each(Waker::wake);
     }
 
@@ -68,29 +131,24 @@ impl RunState {
         let inner = self.inner.borrow();
         !inner.cancel_waits.is_empty()
             || inner.channels.values().any(|channel| !channel.waits.is_empty())
+            || inner.updates.values().any(|updates| !updates.channel.waits.is_empty())
             || inner.slots.values().any(|slot| !slot.abandoned && slot.waker.is_some())
     }
 
     /// Turns the futures that were given up during a poll into cancel commands, lowest number first.
     pub(in crate::replay) fn settle_given_up(&self) {
-        let inner = &mut *self.inner.borrow_mut();
-        for seq in std::mem::take(&mut inner.given_up) {
-            match inner.slots.get(&seq).map(|slot| &slot.phase) {
-                Some(Phase::Issued { kind: Kind::Timer, .. }) => {
-                    inner.commands.push(Command::CancelTimer { seq });
-                }
-                Some(Phase::Issued { kind: Kind::Activity, event_id: Some(scheduled_event_id) }) => {
-                    let scheduled_event_id = *scheduled_event_id;
-                    inner.commands.push(Command::CancelActivity { seq, scheduled_event_id });
-                }
-                _ => {}
-            }
-        }
+        self.inner.borrow_mut().settle_given_up();
     }
 
-    /// Forgets what was given up: a workflow that closes need not cancel what ends with it.
-    pub(in crate::replay) fn forget_given_up(&self) {
-        self.inner.borrow_mut().given_up.clear();
+    /// The workflow closes: a child that ends with it, by its policy, is not asked to stop as well.
+    pub(in crate::replay) fn settle_last_given_up(&self) {
+        let inner = &mut *self.inner.borrow_mut();
+        let slots = &inner.slots;
+        inner.given_up.retain(|seq| {
+            let phase = slots.get(seq).map(|slot| &slot.phase);
+            !matches!(phase, Some(Phase::Issued { kind: Kind::Child { outlives_parent: false, .. }, .. }))
+        });
+        inner.settle_given_up();
     }
 
     pub(in crate::replay) fn push(&self, command: Command) {
@@ -102,8 +160,19 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         let commands = std::mem::take(&mut inner.commands);
         for command in &commands {
-            let kind =
-                if matches!(command, Command::StartTimer { .. }) { Kind::Timer } else { Kind::Activity };
+            let kind = match command {
+                Command::ScheduleActivity(activity) => Kind::Activity {
+                    is_awaited: activity.options.heartbeat.is_some() || activity.options.wait_cancelled,
+                },
+                Command::StartChild(start) => Kind::Child {
+                    id: start.attributes.workflow_id.clone(),
+                    is_started: false,
+                    outlives_parent: start.outlives_parent(),
+                },
+                Command::ScheduleOperation(_) => Kind::Operation,
+                Command::SignalExternal(_) | Command::CancelExternal { .. } => Kind::External,
+                _ => Kind::Timer,
+            };
             if let Some(slot) = command.begins().and_then(|seq| inner.slots.get_mut(&seq))
                 && matches!(slot.phase, Phase::Queued)
             {
@@ -118,13 +187,13 @@ impl RunState {
     }
 
     /// Learns the ids of the events that commands left.
-    pub(in crate::replay) fn learn_events(&self, begun: Vec<(u64, i64)>) {
+    pub(in crate::replay) fn learn_events(&self, begun: Vec<(Seq, i64)>) {
         let inner = &mut *self.inner.borrow_mut();
         for (seq, id) in begun {
             if let Some(Slot { phase: Phase::Issued { event_id, kind }, .. }) = inner.slots.get_mut(&seq) {
                 *event_id = Some(id);
-                if *kind == Kind::Activity {
-                    inner.activities.insert(id, seq);
+                if !matches!(kind, Kind::Timer) {
+                    inner.begun.insert(id, seq);
                 }
             }
         }
@@ -137,7 +206,7 @@ impl RunState {
         for slot in inner.slots.values_mut() {
             if let Phase::LocalWaiting(task) = &slot.phase {
                 tasks.push((**task).clone());
-                slot.phase = Phase::LocalRunning { name: task.name.clone() };
+                slot.phase = Phase::LocalRunning(Box::new(task.call.clone()));
             }
         }
         tasks
@@ -145,15 +214,15 @@ impl RunState {
 
     /// Whether a local activity is still running.
     pub(in crate::replay) fn has_locals(&self) -> bool {
-        let running = |slot: &Slot| matches!(slot.phase, Phase::LocalRunning { .. } | Phase::LocalWaiting(_));
+        let running = |slot: &Slot| matches!(slot.phase, Phase::LocalRunning(_) | Phase::LocalWaiting(_));
         self.inner.borrow().slots.values().any(running)
     }
 
-    /// The name of a local activity that waits for its outcome.
-    pub(in crate::replay) fn local_name(&self, seq: u64) -> Option<String> {
+    /// What was asked of a local activity that has no outcome yet.
+    pub(in crate::replay) fn local_call(&self, seq: Seq) -> Option<LocalCall> {
         match &self.inner.borrow().slots.get(&seq)?.phase {
-            Phase::LocalRunning { name } => Some(name.clone()),
-            Phase::LocalWaiting(task) => Some(task.name.clone()),
+            Phase::LocalRunning(call) => Some((**call).clone()),
+            Phase::LocalWaiting(task) => Some(task.call.clone()),
             _ => None,
         }
     }
@@ -169,6 +238,7 @@ impl RunState {
     /// The messages that nobody has received.
     pub(in crate::replay) fn take_unread(&self) -> Vec<(String, Payloads)> {
         let inner = &mut *self.inner.borrow_mut();
+        inner.unread_bytes = 0;
         let mut unread = Vec::new();
         for (name, channel) in &mut inner.channels {
             unread.extend(channel.queue.drain(..).map(|input| (name.clone(), input)));
@@ -181,7 +251,7 @@ impl RunState {
     }
 
     pub(in crate::replay) fn last_call(&self) -> String {
-        self.inner.borrow().last_call.clone()
+        self.inner.borrow().last_call.to_string()
     }
 
     pub(in crate::replay) fn query_handler(&self, name: &str) -> Option<QueryHandler> {
@@ -190,6 +260,12 @@ impl RunState {
 
     pub(in crate::replay) fn query_names(&self) -> Vec<String> {
         self.inner.borrow().queries.keys().cloned().collect()
+    }
+
+    /// The names of the signals and of the updates that the workflow has met so far.
+    pub(in crate::replay) fn message_names(&self) -> (Vec<String>, Vec<String>) {
+        let inner = self.inner.borrow();
+        (inner.channels.keys().cloned().collect(), inner.updates.keys().cloned().collect())
     }
 
     pub(in crate::replay) fn published(&self) -> Option<Payload> {
@@ -204,6 +280,33 @@ impl RunState {
         let signals = inner.channels.iter().filter(|(_, channel)| !channel.waits.is_empty());
         let signals = signals.map(|(name, _)| format!("signal {name:?}"));
         let cancel = (!inner.cancel_waits.is_empty()).then(|| "cancellation".to_owned());
-        slots.chain(signals).chain(cancel).collect()
+        let updates = inner.updates.iter().filter(|(_, updates)| !updates.channel.waits.is_empty());
+        let updates = updates.map(|(name, _)| format!("update {name:?}"));
+        slots.chain(signals).chain(updates).chain(cancel).collect()
+    }
+}
+
+impl Inner {
+    pub(super) fn settle_given_up(&mut self) {
+        for seq in std::mem::take(&mut self.given_up) {
+            match self.slots.get(&seq).map(|slot| &slot.phase) {
+                Some(Phase::Issued { kind: Kind::Timer, .. }) => {
+                    self.commands.push(Command::CancelTimer { seq });
+                }
+                Some(Phase::Issued { kind: Kind::Activity { .. }, event_id: Some(scheduled_event_id) }) => {
+                    let scheduled_event_id = *scheduled_event_id;
+                    self.commands.push(Command::CancelActivity { seq, scheduled_event_id });
+                }
+                Some(Phase::Issued { kind: Kind::Operation, event_id: Some(scheduled_event_id) }) => {
+                    let scheduled_event_id = *scheduled_event_id;
+                    self.commands.push(Command::CancelOperation { seq, scheduled_event_id });
+                }
+                // One that has not been started yet is told as soon as it is.
+                Some(Phase::Issued { kind: Kind::Child { id, is_started: true, .. }, .. }) => {
+                    self.commands.push(Command::CancelChild { seq, id: id.clone() });
+                }
+                _ => {}
+            }
+        }
     }
 }

@@ -32,15 +32,24 @@ fn recorded() -> Sim {
     sim.task();
     sim.fire(1);
     sim.task();
-    sim.done(3, 5);
+    sim.done(1, 5);
     sim
 }
 
-fn check<W: Workflow>(changed: W, message: Expect) {
+/// A text without the places in the code, which move.
+fn without_lines(text: &str) -> String {
+    let mut parts = text.split(" at client/");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |all, part| {
+        all + part.trim_start_matches(|c: char| c.is_alphanumeric() || "/_.:".contains(c))
+    })
+}
+
+fn check<W: Workflow>(changed: impl FnOnce() -> W, message: Expect) {
     let mut sim = recorded();
     sim.change_code(changed);
     match sim.try_task() {
-        Err(TaskError::Divergence(divergence)) => message.assert_eq(&divergence.to_string()),
+        Err(TaskError::Divergence(divergence)) => message.assert_eq(&without_lines(&divergence.to_string())),
         other => panic!("not found out: {other:?}"),
     }
 }
@@ -57,8 +66,8 @@ fn the_history_is_as_the_cases_below_expect_it() {
         7 WorkflowTaskScheduled
         8 WorkflowTaskStarted
         9 WorkflowTaskCompleted
-        10 MarkerRecorded(everlog_value "price", id 2)
-        11 ActivityTaskScheduled(charge, id 3)
+        10 MarkerRecorded(value "price", id 1)
+        11 ActivityTaskScheduled(charge, id 1)
         12 ActivityTaskCompleted
     "#]]
     .assert_eq(&recorded().history());
@@ -76,7 +85,7 @@ fn another_activity() {
     check(
         other_activity,
         expect![
-            "non-deterministic workflow: the history has ActivityTaskScheduled(charge, id 3) (event 11), but the code now produces ScheduleActivity(refund, id 3) (last durable call: call(refund))"
+            "non-deterministic workflow: the history has ActivityTaskScheduled(charge, id 1) (event 11), but the code now produces ScheduleActivity(refund, id 1) (last durable call: call(refund))"
         ],
     );
 }
@@ -127,7 +136,7 @@ fn a_step_that_was_put_in_behind_the_others() {
     check(
         one_more_at_the_end,
         expect![
-            "non-deterministic workflow: the history has no further command (event 11), but the code now produces StartTimer(id 4, 1s) (last durable call: sleep(1s))"
+            "non-deterministic workflow: the history has no further command (event 11), but the code now produces StartTimer(id 2, 1s) (last durable call: sleep(1s))"
         ],
     );
 }
@@ -143,7 +152,7 @@ fn an_end_that_comes_too_early() {
     check(
         returns_early,
         expect![[
-            r#"non-deterministic workflow: the history has MarkerRecorded(everlog_value "price", id 2) (event 10), but the code now produces CompleteWorkflow (last durable call: sleep(1s))"#
+            r#"non-deterministic workflow: the history has MarkerRecorded(value "price", id 1) (event 10), but the code now produces CompleteWorkflow (last durable call: sleep(1s))"#
         ]],
     );
 }
@@ -176,7 +185,7 @@ fn another_value() {
     check(
         other_value,
         expect![[
-            r#"non-deterministic workflow: the history has the value "price" (id 2) (event 9), but the code now produces RecordMarker(value "discount", id 2) (last durable call: run("discount"))"#
+            r#"non-deterministic workflow: the history has the value "price" (id 1) (event 9), but the code now produces RecordMarker(value "discount", id 1) (last durable call: run("discount"))"#
         ]],
     );
 }
@@ -200,4 +209,78 @@ fn the_order_of_a_hash_set_is_found_out_by_the_first_test() {
     // Each set has an order of its own: the chance that two agree on which 32 of the 64 calls are charges
     // is one in 10^18.
     Sim::new(random_order, ()).task();
+}
+
+#[workflow(name = "w")]
+async fn other_input(cx: &Cx) -> Result<u64> {
+    cx.sleep(SECOND).await?;
+    let cents = cx.run("price", || 5_u64).await;
+    Ok(cx.call(charge, cents + 1).await?)
+}
+
+/// Else the receipt for five cents would be taken for that of six.
+#[test]
+fn another_input() {
+    check(
+        other_input,
+        expect![
+            "non-deterministic workflow: the history has ActivityTaskScheduled(charge, id 1) with the input 5 (event 11), but the code now produces ScheduleActivity(charge, id 1) with the input 6 (last durable call: call(charge))"
+        ],
+    );
+}
+
+#[derive(Serialize, Deserialize)]
+struct Order {
+    item: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct OrderWithCount {
+    count: u32,
+    item: String,
+}
+
+#[activity(name = "ship", start_to_close = "5s")]
+async fn ship(order: Order) -> Result<()> {
+    drop(order);
+    Ok(())
+}
+
+#[activity(name = "ship", start_to_close = "5s")]
+async fn ship_many(order: OrderWithCount) -> Result<()> {
+    drop(order);
+    Ok(())
+}
+
+#[workflow(name = "shop")]
+async fn shop(cx: &Cx) -> Result<()> {
+    cx.local(ship, Order { item: "tea".into() }).await?;
+    Ok(cx.call(ship, Order { item: "tea".into() }).await?)
+}
+
+#[workflow(name = "shop")]
+async fn shop_with_counts(cx: &Cx) -> Result<()> {
+    cx.local(ship_many, OrderWithCount { item: "tea".into(), count: 1 }).await?;
+    Ok(cx.call(ship_many, OrderWithCount { item: "tea".into(), count: 1 }).await?)
+}
+
+#[workflow(name = "shop")]
+async fn shop_with_coffee(cx: &Cx) -> Result<()> {
+    cx.local(ship, Order { item: "coffee".into() }).await?;
+    Ok(cx.call(ship, Order { item: "tea".into() }).await?)
+}
+
+#[test]
+fn a_field_that_an_input_has_gained_is_no_difference() {
+    let mut sim = Sim::new(shop, ());
+    sim.task_with_locals(|_| Ok(crate::codec::encode(&()).unwrap()));
+    sim.done(2, ());
+    sim.change_code(shop_with_coffee);
+    let error = sim.try_task().unwrap_err().to_string();
+    assert!(
+        error.contains(r#"{"item":"tea"}"#) && error.contains(r#"{"item":"coffee"} at client"#),
+        "{error}"
+    );
+    sim.change_code(shop_with_counts);
+    assert_eq!(sim.task(), "CompleteWorkflow");
 }

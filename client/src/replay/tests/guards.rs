@@ -25,7 +25,10 @@ fn awaiting_what_no_event_resolves_fails_at_once() {
     sim.task();
     sim.fire(1);
     let error = sim.try_task().unwrap_err();
-    assert!(matches!(&error, TaskError::ForeignAwait { after } if after == "sleep(1s)"), "{error}");
+    assert!(
+        matches!(&error, TaskError::ForeignAwait { after } if after.starts_with("sleep(1s) at client/src")),
+        "{error}"
+    );
 }
 
 static SENDER: Mutex<Option<oneshot::Sender<()>>> = Mutex::new(None);
@@ -176,4 +179,25 @@ mod reading {
         ignorable.last_mut().unwrap().worker_may_ignore = true;
         steps(ignorable, 0, 0).unwrap();
     }
+}
+
+#[derive(Serialize)]
+struct Picky;
+
+impl<'de> Deserialize<'de> for Picky {
+    fn deserialize<D: serde::Deserializer<'de>>(_: D) -> std::result::Result<Self, D::Error> {
+        panic!("not like this")
+    }
+}
+
+#[workflow]
+async fn takes_the_picky(cx: &Cx, _input: Picky) -> Result<()> {
+    Ok(cx.sleep(Duration::from_secs(1)).await?)
+}
+
+/// The thread has other workflows to run.
+#[test]
+fn a_panic_while_the_input_is_read_fails_the_task() {
+    let error = Sim::new(takes_the_picky, Picky).try_task().unwrap_err();
+    assert!(matches!(&error, TaskError::Panicked(why) if why == "not like this"), "{error}");
 }

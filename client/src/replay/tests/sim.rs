@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use everlog_proto::api::command::v1::RecordMarkerCommandAttributes;
 use everlog_proto::api::common::v1::{ActivityType, Payload, Payloads, SearchAttributes, WorkflowType};
 use everlog_proto::api::enums::v1::EventType;
 use everlog_proto::api::failure::v1::Failure;
@@ -15,9 +16,9 @@ use crate::codec;
 use crate::failure;
 use crate::replay::TaskError;
 use crate::replay::check::describe;
-use crate::replay::command::{Command, DATA_DETAIL, HEAD_DETAIL, LOCAL_MARKER, MarkerHead, PATCH_DETAIL};
-use crate::replay::command::{PATCH_MARKER, PatchData, VALUE_MARKER};
+use crate::replay::command::Command;
 use crate::replay::history::steps;
+use crate::replay::marker;
 use crate::replay::run::{Definition, Identity, Run};
 use crate::workflow::{self, Workflow};
 
@@ -29,7 +30,7 @@ pub(super) struct Sim {
 }
 
 impl Sim {
-    pub(super) fn new<W: Workflow>(_: W, input: W::Input) -> Self {
+    pub(super) fn new<W: Workflow>(_: impl FnOnce() -> W, input: W::Input) -> Self {
         let mut sim = Self {
             definition: Arc::new(workflow::definition::<W>()),
             events: Vec::new(),
@@ -51,7 +52,7 @@ impl Sim {
     }
 
     /// The run that follows one that continued as new.
-    pub(super) fn next_run<W: Workflow>(&self, _: W) -> Self {
+    pub(super) fn next_run<W: Workflow>(&self, _: impl FnOnce() -> W) -> Self {
         let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(last)) =
             self.events.last().and_then(|event| event.attributes.clone())
         else {
@@ -69,6 +70,8 @@ impl Sim {
                 workflow_type: last.workflow_type,
                 input: last.input,
                 header: last.header,
+                memo: last.memo,
+                search_attributes: last.search_attributes,
                 original_execution_run_id: "run-2".into(),
                 ..Default::default()
             }),
@@ -77,7 +80,7 @@ impl Sim {
     }
 
     /// Runs the same history with other code from now on.
-    pub(super) fn change_code<W: Workflow>(&mut self, _: W) {
+    pub(super) fn change_code<W: Workflow>(&mut self, _: impl FnOnce() -> W) {
         self.definition = Arc::new(workflow::definition::<W>());
         self.run = None;
     }
@@ -111,7 +114,8 @@ impl Sim {
                 break;
             }
             for task in tasks {
-                let result = answer(&task.name).map(|payload| Some(Payloads { payloads: vec![payload] }));
+                let result =
+                    answer(&task.call.name).map(|payload| Some(Payloads { payloads: vec![payload] }));
                 run.resolve_local(task.seq, 1, result).unwrap();
             }
         }
@@ -170,6 +174,18 @@ impl Sim {
             EventType::ActivityTaskFailed,
             Attributes::ActivityTaskFailedEventAttributes(ActivityTaskFailedEventAttributes {
                 failure: Some(failure),
+                scheduled_event_id,
+                ..Default::default()
+            }),
+        );
+    }
+
+    /// An activity that was asked to stop has stopped.
+    pub(super) fn stopped(&mut self, seq: u64) {
+        let scheduled_event_id = self.scheduled(seq);
+        self.add(
+            EventType::ActivityTaskCanceled,
+            Attributes::ActivityTaskCanceledEventAttributes(ActivityTaskCanceledEventAttributes {
                 scheduled_event_id,
                 ..Default::default()
             }),
@@ -314,7 +330,10 @@ impl Sim {
                 }),
             ),
             Command::CancelTimer { seq } => {
-                assert!(!self.has_fired(seq), "the server refuses to cancel timer {seq}, which has fired");
+                assert!(
+                    !self.has_fired(seq.number),
+                    "the server refuses to cancel timer {seq}, which has fired"
+                );
                 self.add(
                     EventType::TimerCanceled,
                     Attributes::TimerCanceledEventAttributes(TimerCanceledEventAttributes {
@@ -338,22 +357,21 @@ impl Sim {
                     ActivityTaskCancelRequestedEventAttributes { scheduled_event_id, ..Default::default() },
                 ),
             ),
-            Command::Patch { id, deprecated } => {
-                let data = codec::encode_one(&PatchData { id, deprecated }).unwrap();
-                self.marker(PATCH_MARKER, [(PATCH_DETAIL, data)], None);
+            Command::Patch { id, deprecated } => self.marker(marker::patch(id, deprecated).unwrap()),
+            Command::Value { seq, name, data } => self.marker(marker::value(seq, name, data).unwrap()),
+            Command::LocalResult { seq, call, attempt, result } => {
+                self.marker(marker::local(seq, *call, attempt, result).unwrap());
             }
-            Command::Value { seq, name, data } => {
-                let head = codec::encode_one(&MarkerHead { seq, name, attempt: 0 }).unwrap();
-                let data = Payloads { payloads: vec![data] };
-                self.marker(VALUE_MARKER, [(HEAD_DETAIL, head), (DATA_DETAIL, data)], None);
-            }
-            Command::LocalResult { seq, name, attempt, result } => {
-                let head = codec::encode_one(&MarkerHead { seq, name, attempt }).unwrap();
-                let (data, failure) = match result {
-                    Ok(data) => (data.unwrap_or_default(), None),
-                    Err(failure) => (Payloads::default(), Some(*failure)),
-                };
-                self.marker(LOCAL_MARKER, [(HEAD_DETAIL, head), (DATA_DETAIL, data)], failure);
+            command @ (Command::StartChild(_)
+            | Command::CancelChild { .. }
+            | Command::SignalExternal(_)
+            | Command::CancelExternal { .. }
+            | Command::ScheduleOperation(_)
+            | Command::CancelOperation { .. }
+            | Command::Memo(_)
+            | Command::AcceptUpdate(_)
+            | Command::AnswerUpdate { .. }) => {
+                panic!("{command} needs other workflows or clients: see the tests of everlog-testing")
             }
             Command::SearchAttributes(fields) => self.add(
                 EventType::UpsertWorkflowSearchAttributes,
@@ -394,6 +412,12 @@ impl Sim {
                         header: Some(everlog_proto::api::common::v1::Header {
                             fields: next.header.into_iter().collect(),
                         }),
+                        memo: Some(everlog_proto::api::common::v1::Memo {
+                            fields: next.memo.into_iter().collect(),
+                        }),
+                        search_attributes: Some(SearchAttributes {
+                            indexed_fields: next.search_attributes.into_iter().collect(),
+                        }),
                         ..Default::default()
                     },
                 ),
@@ -407,21 +431,10 @@ impl Sim {
         })
     }
 
-    fn marker<const N: usize>(
-        &mut self,
-        name: &str,
-        details: [(&str, Payloads); N],
-        failure: Option<Failure>,
-    ) {
-        self.add(
-            EventType::MarkerRecorded,
-            Attributes::MarkerRecordedEventAttributes(MarkerRecordedEventAttributes {
-                marker_name: name.into(),
-                details: details.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
-                failure,
-                ..Default::default()
-            }),
-        );
+    fn marker(&mut self, marker: RecordMarkerCommandAttributes) {
+        let RecordMarkerCommandAttributes { marker_name, details, failure, .. } = marker;
+        let recorded = MarkerRecordedEventAttributes { marker_name, details, failure, ..Default::default() };
+        self.add(EventType::MarkerRecorded, Attributes::MarkerRecordedEventAttributes(recorded));
     }
 }
 

@@ -42,11 +42,11 @@ fn one_thing_after_another() {
     let mut sim = Sim::new(in_turn, 500);
     assert_eq!(sim.task(), "StartTimer(id 1, 1s)");
     sim.fire(1);
-    assert_eq!(sim.task(), "ScheduleActivity(charge, id 2)");
-    sim.done(2, "r-1");
-    assert_eq!(sim.task(), "ScheduleActivity(mail, id 3)");
+    assert_eq!(sim.task(), "ScheduleActivity(charge, id 1)");
+    sim.done(1, "r-1");
+    assert_eq!(sim.task(), "ScheduleActivity(mail, id 2)");
     sim.evict();
-    sim.done(3, ());
+    sim.done(2, ());
     assert_eq!(sim.task(), "CompleteWorkflow");
     sim.replay().unwrap();
 }
@@ -57,9 +57,9 @@ fn the_error_of_an_activity_keeps_its_type() {
     sim.task();
     sim.fire(1);
     sim.task();
-    sim.failed(2, declined("PayError", PayError { cents: 7 }));
+    sim.failed(1, declined("PayError", PayError { cents: 7 }));
     sim.task();
-    sim.done(3, ());
+    sim.done(2, ());
     sim.task();
     assert_eq!(sim.result(), json!("7 short"));
 }
@@ -72,7 +72,7 @@ fn a_task_that_timed_out_left_nothing_behind() {
     sim.fire(1);
     sim.task_times_out();
     sim.task_times_out();
-    assert_eq!(sim.task(), "ScheduleActivity(charge, id 2)");
+    assert_eq!(sim.task(), "ScheduleActivity(charge, id 1)");
     sim.replay().unwrap();
 }
 
@@ -89,12 +89,12 @@ async fn race(cx: &Cx) -> Result<String> {
 }
 
 #[test]
-fn the_losers_of_a_select_are_cancelled_lowest_number_first() {
+fn the_losers_of_a_select_are_cancelled_before_the_next_command() {
     let mut sim = Sim::new(race, ());
-    assert_eq!(sim.task(), "StartTimer(id 1, 1s), ScheduleActivity(charge, id 2)");
+    assert_eq!(sim.task(), "StartTimer(id 1, 1s), ScheduleActivity(charge, id 1)");
     sim.signal("inbox", "hello");
-    assert_eq!(sim.task(), "StartTimer(id 3, 1s), CancelTimer(id 1), RequestCancelActivity(id 2)");
-    sim.fire(3);
+    assert_eq!(sim.task(), "CancelTimer(id 1), RequestCancelActivity(id 1), StartTimer(id 2, 1s)");
+    sim.fire(2);
     assert_eq!(sim.task(), "CompleteWorkflow");
 }
 
@@ -102,12 +102,12 @@ fn the_losers_of_a_select_are_cancelled_lowest_number_first() {
 fn the_winner_follows_the_order_of_events_not_of_branches() {
     let mut sim = Sim::new(race, ());
     sim.task();
-    sim.done(2, "activity");
+    sim.done(1, "activity");
     sim.fire(1);
     sim.signal("inbox", "signal");
     // The timer fired in the same task, so it needs no cancel; the server would refuse it.
-    assert_eq!(sim.task(), "StartTimer(id 3, 1s)");
-    sim.fire(3);
+    assert_eq!(sim.task(), "StartTimer(id 2, 1s)");
+    sim.fire(2);
     sim.task();
     assert_eq!(sim.result(), json!("activity"));
 }
@@ -117,7 +117,7 @@ fn a_signal_that_comes_before_the_first_task_is_kept() {
     let mut sim = Sim::new(race, ());
     sim.signal("inbox", "early");
     // Built and given up in the same task: the server never hears of them.
-    assert_eq!(sim.task(), "StartTimer(id 3, 1s)");
+    assert_eq!(sim.task(), "StartTimer(id 2, 1s)");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_signal_that_does_not_fit_is_passed_over() {
     sim.signal("inbox", 17);
     assert_eq!(sim.task(), "");
     sim.signal("inbox", "fits");
-    assert_eq!(sim.task(), "StartTimer(id 3, 1s), CancelTimer(id 1), RequestCancelActivity(id 2)");
+    assert_eq!(sim.task(), "CancelTimer(id 1), RequestCancelActivity(id 1), StartTimer(id 2, 1s)");
 }
 
 #[workflow]
@@ -161,8 +161,7 @@ fn joined_calls_run_at_the_same_time_and_keep_their_order() {
         "ScheduleActivity(charge, id 6), ScheduleActivity(charge, id 7), ScheduleActivity(charge, id 8)"
     );
     sim.done(7, "g");
-    // The workflow closes, so what it gave up need not be cancelled.
-    assert_eq!(sim.task(), "CompleteWorkflow");
+    assert_eq!(sim.task(), "RequestCancelActivity(id 6), RequestCancelActivity(id 8), CompleteWorkflow");
     assert_eq!(sim.result(), json!(["a", "b", "c", "d", "e", "1 g"]));
 }
 
@@ -191,10 +190,10 @@ async fn forgets(cx: &Cx) -> Result<()> {
 #[test]
 fn a_detached_call_goes_on_and_a_dropped_one_never_was() {
     let mut sim = Sim::new(forgets, ());
-    assert_eq!(sim.task(), "ScheduleActivity(charge, id 1), StartTimer(id 3, 1s)");
+    assert_eq!(sim.task(), "ScheduleActivity(charge, id 1), StartTimer(id 1, 1s)");
     sim.done(1, "nobody looks");
     assert_eq!(sim.task(), "");
-    sim.fire(3);
+    sim.fire(1);
     assert_eq!(sim.task(), "CompleteWorkflow");
 }
 
@@ -276,11 +275,11 @@ fn a_cancelled_workflow_cleans_up_and_closes_as_cancelled() {
     let mut sim = Sim::new(cleans_up, ());
     sim.task();
     sim.cancel();
-    assert_eq!(sim.task(), "ScheduleActivity(mail, id 2), CancelTimer(id 1)");
-    sim.done(2, ());
-    assert_eq!(sim.task(), "StartTimer(id 3, 1s)");
+    assert_eq!(sim.task(), "CancelTimer(id 1), ScheduleActivity(mail, id 1)");
+    sim.done(1, ());
+    assert_eq!(sim.task(), "StartTimer(id 2, 1s)");
     sim.evict();
-    sim.fire(3);
+    sim.fire(2);
     assert_eq!(sim.task(), "CancelWorkflow");
 }
 
@@ -339,10 +338,10 @@ static COUNTER: Counter = Counter(std::sync::atomic::AtomicU32::new(0));
 #[test]
 fn values_are_computed_once_and_chance_repeats_itself() {
     let mut sim = Sim::new(chance, ());
-    assert_eq!(sim.task(), "RecordMarker(value \"once\", id 1), StartTimer(id 2, 1s)");
+    assert_eq!(sim.task(), "RecordMarker(value \"once\", id 1), StartTimer(id 1, 1s)");
     sim.evict();
-    sim.fire(2);
-    assert_eq!(sim.task(), "RecordMarker(value \"twice\", id 3), CompleteWorkflow");
+    sim.fire(1);
+    assert_eq!(sim.task(), "RecordMarker(value \"twice\", id 2), CompleteWorkflow");
     sim.replay().unwrap();
 }
 
@@ -386,8 +385,8 @@ fn a_patch_keeps_old_runs_on_the_old_path() {
     old.task();
     old.change_code(with_patch);
     old.fire(1);
-    assert_eq!(old.task(), "ScheduleActivity(charge, id 2)");
-    old.done(2, "r");
+    assert_eq!(old.task(), "ScheduleActivity(charge, id 1)");
+    old.done(1, "r");
     assert_eq!(old.task(), "CompleteWorkflow");
 }
 
@@ -431,10 +430,10 @@ fn local_activities_leave_markers_in_the_order_in_which_they_ended() {
     assert_eq!(
         commands,
         "RecordMarker(local activity charge, id 1), RecordMarker(local activity charge, id 2), \
-         RecordMarker(local activity charge, id 3), StartTimer(id 4, 1s)"
+         RecordMarker(local activity charge, id 3), StartTimer(id 1, 1s)"
     );
     sim.evict();
-    sim.fire(4);
+    sim.fire(1);
     assert_eq!(sim.task(), "CompleteWorkflow");
 }
 
@@ -452,4 +451,193 @@ fn search_attributes_are_commands_too() {
     sim.fire(1);
     sim.task();
     sim.replay().unwrap();
+}
+
+#[activity(start_to_close = "30s", heartbeat = "5s")]
+async fn roll_out(version: String) -> Result<()> {
+    drop(version);
+    Ok(())
+}
+
+#[workflow]
+async fn release(cx: &Cx) -> Result<String> {
+    // Text for a `String`, and a result that is called like the activity.
+    let roll_out = cx.call(roll_out, "1.0").await;
+    cx.shielded(async { cx.call(mail, ("ada".to_owned(), format!("{roll_out:?}"))).await }).await?;
+    Ok("told".to_owned())
+}
+
+#[test]
+fn a_cancelled_call_waits_until_an_activity_that_heartbeats_has_stopped() {
+    let mut sim = Sim::new(release, ());
+    assert_eq!(sim.task(), "ScheduleActivity(roll_out, id 1)");
+    sim.cancel();
+    assert_eq!(sim.task(), "RequestCancelActivity(id 1)");
+    sim.signal("other", ());
+    assert_eq!(sim.task(), "", "it is asked once");
+    sim.stopped(1);
+    assert_eq!(sim.task(), "ScheduleActivity(mail, id 2)");
+    sim.done(2, ());
+    assert_eq!(sim.task(), "CompleteWorkflow");
+}
+
+#[workflow]
+async fn read_late(cx: &Cx, run: u32) -> Result<usize> {
+    let inbox = cx.inbox::<String>();
+    cx.sleep(SECOND).await?;
+    if run < 2 {
+        match cx.continue_as_new(read_late, run + 1).await {}
+    }
+    Ok(std::iter::from_fn(|| inbox.try_recv()).count())
+}
+
+#[test]
+fn more_unread_messages_than_a_next_run_can_be_given_stay_where_they_are() {
+    let mut sim = Sim::new(read_late, 0);
+    sim.task();
+    let text = "x".repeat(1 << 20);
+    for _ in 0..3 {
+        sim.signal("inbox", &text);
+    }
+    sim.fire(1);
+    assert_eq!(sim.task(), "StartTimer(id 2, 1s)", "the workflow has begun again in the same run");
+    sim.fire(2);
+    assert_eq!(sim.task(), "StartTimer(id 3, 1s)");
+    sim.fire(3);
+    assert_eq!(sim.task(), "CompleteWorkflow");
+    assert_eq!(sim.result(), json!(3));
+    sim.replay().unwrap();
+}
+
+#[workflow]
+async fn hop(cx: &Cx, more: u32) -> Result<()> {
+    cx.set_search_attribute("Step", more);
+    match more {
+        0 => Ok(()),
+        1 => match cx.continue_as_new(hop, 0).memo("note", "other").retry(&Retry::none()).await {},
+        _ => match cx.continue_as_new(hop, more - 1).await {},
+    }
+}
+
+#[test]
+fn the_next_run_keeps_what_is_not_replaced() {
+    use everlog_proto::api::common::v1::{Memo, SearchAttributes};
+    use everlog_proto::api::history::v1::history_event::Attributes;
+    let mut sim = Sim::new(hop, 2);
+    let field = |value: &str| codec::encode(value).unwrap();
+    if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut sim.events[0].attributes
+    {
+        started.memo = Some(Memo { fields: [("note".to_owned(), field("first"))].into() });
+        let indexed_fields = [("Shop".to_owned(), field("north")), ("Step".to_owned(), field("none"))].into();
+        started.search_attributes = Some(SearchAttributes { indexed_fields });
+    }
+    for (note, step) in [("first", 2), ("other", 1)] {
+        assert!(sim.task().contains("ContinueAsNew(hop)"));
+        let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(next)) =
+            sim.events.last().and_then(|event| event.attributes.clone())
+        else {
+            panic!("{}", sim.history());
+        };
+        let attributes = next.search_attributes.unwrap().indexed_fields;
+        assert_eq!(codec::decode::<String>(&next.memo.unwrap().fields["note"]).unwrap(), note);
+        assert_eq!(codec::decode::<String>(&attributes["Shop"]).unwrap(), "north");
+        assert_eq!(codec::decode::<u32>(&attributes["Step"]).unwrap(), step);
+        sim = sim.next_run(hop);
+    }
+}
+
+#[workflow]
+async fn all_of(cx: &Cx, count: usize) -> Result<usize> {
+    let polls = std::rc::Rc::new(std::cell::Cell::new(0));
+    let calls = (0..count).map(|n| {
+        let (polls, mut call) = (polls.clone(), Box::pin(cx.call(charge, n as u64)));
+        std::future::poll_fn(move |context| {
+            polls.set(polls.get() + 1);
+            call.as_mut().poll(context)
+        })
+    });
+    assert_eq!(cx.join_all(calls).await.len(), count);
+    Ok(polls.get())
+}
+
+#[test]
+fn join_all_polls_those_that_were_woken() {
+    let mut sim = Sim::new(all_of, 20);
+    sim.task();
+    for seq in 1..=20 {
+        sim.done(seq, "receipt");
+    }
+    assert_eq!(sim.task(), "CompleteWorkflow");
+    assert_eq!(sim.result(), json!(40), "once when they begin, and once when they end");
+}
+
+#[test]
+fn a_failed_call_keeps_its_kind_through_the_question_mark() {
+    let remote = everlog_proto::api::failure::v1::Failure { ..declined("SoldOut", ()) };
+    let call: CallError<Error> = crate::failure::to_call_error(Some(&remote));
+    let error = Error::from(call);
+    assert_eq!(AppError::kind(&error), "SoldOut");
+    let told: Result<()> = (|| Err(anyhow::anyhow!("no disk").context("cannot save"))?)();
+    assert_eq!(told.unwrap_err().to_string(), "cannot save: no disk");
+}
+
+#[workflow]
+async fn drains(cx: &Cx) -> Result<Vec<u32>> {
+    cx.sleep(SECOND).await?;
+    Ok(std::iter::from_fn(|| cx.inbox().try_recv()).collect())
+}
+
+#[test]
+fn a_workflow_that_drains_its_inbox_gets_all_messages_of_its_last_task() {
+    let mut sim = Sim::new(drains, ());
+    sim.task();
+    sim.signal("inbox", 1);
+    sim.fire(1);
+    sim.signal("inbox", 2);
+    sim.signal("inbox", 3);
+    sim.task();
+    assert_eq!(sim.result(), json!([1, 2, 3]));
+}
+
+#[test]
+fn a_cancellation_goes_along_with_continue_as_new() {
+    let mut sim = Sim::new(counts, 0);
+    sim.task();
+    sim.signal("inbox", 10);
+    sim.cancel();
+    assert_eq!(sim.task(), "ContinueAsNew(counts)");
+    assert_eq!(sim.next_run(counts).task(), "CancelWorkflow");
+}
+
+#[workflow]
+async fn lossy(cx: &Cx) -> Result<String> {
+    let (nested, root) = cx.run("lossy", || (Some(None::<u8>), 10_f64.sqrt() / 7.0)).await;
+    assert_eq!(root.to_bits(), (10_f64.sqrt() / 7.0).to_bits());
+    Ok(cx.call(charge, u64::from(nested.is_some())).await?)
+}
+
+#[test]
+fn a_value_is_the_same_the_first_time_as_in_a_replay() {
+    let mut sim = Sim::new(lossy, ());
+    sim.task();
+    sim.replay().unwrap();
+}
+
+#[workflow]
+async fn hands_on(cx: &Cx, is_one: bool) -> Result<String> {
+    if is_one {
+        cx.call(charge, 1).priority(1).await
+    } else {
+        cx.join_all([cx.call(charge, 1)]).await.into_iter().collect()
+    }
+}
+
+#[test]
+fn the_outcome_of_calls_may_be_that_of_the_workflow() {
+    for is_one in [true, false] {
+        let mut sim = Sim::new(hands_on, is_one);
+        sim.task();
+        sim.failed(1, declined("PayError", PayError { cents: 7 }));
+        assert_eq!(sim.task(), "FailWorkflow(declined, 7 short)");
+    }
 }

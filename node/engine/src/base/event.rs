@@ -223,6 +223,9 @@ pub fn type_of(attributes: &Attributes) -> EventType {
         A::NexusOperationCancelRequestFailedEventAttributes(_) => T::NexusOperationCancelRequestFailed,
         A::WorkflowExecutionPausedEventAttributes(_) => T::WorkflowExecutionPaused,
         A::WorkflowExecutionUnpausedEventAttributes(_) => T::WorkflowExecutionUnpaused,
+        A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(_) => {
+            T::WorkflowExecutionTimeSkippingTransitioned
+        }
         _ => T::Unspecified,
     }
 }

@@ -66,13 +66,29 @@ pub trait Rows {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
     fn state<S: StoredState>(&self, key: &[u8]) -> Result<Option<Arc<S>>, CodecError>;
     fn put_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>);
+    /// Puts a state that is not there, as [`put_new`](Rows::put_new) does.
+    fn put_new_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
+        self.put_state(key, state);
+    }
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>);
     /// Puts a row that is not there: if it goes soon, it leaves no trace.
     fn put_new(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.put(key, value);
     }
+    /// Puts a row that may be there, as a new one if it is not.
+    fn upsert(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        match self.get(&key) {
+            None => self.put_new(key, value),
+            Some(_) => self.put(key, value),
+        }
+    }
     fn delete(&mut self, key: Vec<u8>);
     fn delete_range(&mut self, from: Vec<u8>, to: Vec<u8>);
+    /// Removes the rows whose keys are this and a number in eight bytes.
+    fn delete_numbered(&mut self, beginning: Vec<u8>) {
+        let end = end_of(&beginning);
+        self.delete_range(beginning, end);
+    }
     /// Rows of a range as they were before this entry.
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Vec<Row>;
     /// Does something as a whole: if it fails, nothing of it was written.
@@ -111,7 +127,7 @@ pub(crate) fn replace(rows: &mut impl Rows, old: Option<Row>, new: Option<Row>) 
         rows.delete(old);
     }
     if let Some((new, value)) = new {
-        rows.put(new, value);
+        rows.upsert(new, value);
     }
 }
 
@@ -158,8 +174,13 @@ pub fn execution_key(run: &RunKey) -> Vec<u8> {
     run_row(Kind::Execution, run)
 }
 
+/// All rows of a run's history have keys that begin like this, and end in the number of their first event.
+pub fn history_start(run: &RunKey) -> Vec<u8> {
+    run_row(Kind::History, run)
+}
+
 pub fn history_key(run: &RunKey, first_event_id: i64) -> Vec<u8> {
-    let mut key = run_row(Kind::History, run);
+    let mut key = history_start(run);
     key.extend(first_event_id.to_be_bytes());
     key
 }

@@ -6,9 +6,9 @@ use super::{
     BACKLOG_TASKS_MAX, MATCH_REMEMBERED, MATCHES_REMEMBERED_MAX, TASK_LEASE,
     config::Config,
     fairness::Turns,
-    task::{PRIORITY_MAX, Task, TaskKey},
+    task::{Task, TaskKey},
 };
-use crate::base::time::Time;
+use crate::base::{fairness::PRIORITY_MAX, time::Time};
 
 /// Queries rank before every priority.
 const RANK_QUERY: i32 = 0;

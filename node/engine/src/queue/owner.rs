@@ -10,7 +10,7 @@ use crate::{
             request::{StandaloneRequest, TakeStandaloneActivity},
         },
     },
-    shard::{Offer, OfferedTask},
+    shard::{NoRoom, Offer, OfferedTask},
     subject::SubjectRequest,
 };
 
@@ -36,6 +36,21 @@ impl Task {
             placement: offer.placement,
         };
         (key, task)
+    }
+}
+
+impl QueueKey {
+    /// The word to a task's shard when this queue has no room for it.
+    pub fn has_no_room(&self, task: Task) -> NoRoom {
+        let version = self.version.as_ref().map(|version| (&version.deployment, &version.build_id));
+        NoRoom {
+            queue: self.name.to_string(),
+            lane: format!("{:?} {version:?}", self.kind),
+            priority: task.priority(),
+            queued_at: task.queued_at,
+            run: task.key.run,
+            task: task.key.task,
+        }
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use super::task::{PRIORITY_MAX, PRIORITY_MIN};
-use crate::base::time::Time;
+use crate::base::{
+    fairness::{PRIORITY_MAX, PRIORITY_MIN},
+    time::Time,
+};
 
 const NANOS_PER_SECOND: f64 = 1e9;
 

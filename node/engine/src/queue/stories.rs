@@ -638,33 +638,33 @@ fn what_nobody_repeats_is_forgotten_and_idle_queues_are_dropped() {
         "
         offer normal kept
         offer normal forgotten
-        at 200
+        at 500
         offer normal kept
-        at 310
+        at 730
         describe normal
         poll normal 1
-        at 609
+        at 1029
         describe normal
-        at 611
+        at 1031
         describe normal
         ",
         expect![[r#"
             offer normal kept
             offer normal forgotten
-            at 200
+            at 500
             offer normal kept
-            at 310
+            at 730
             describe normal
-              all: 1 waiting for 310s, in 0.00/s, out 0.00/s
-              priority 3: 1 waiting for 310s, in 0.00/s, out 0.00/s
+              all: 1 waiting for 730s, in 0.00/s, out 0.00/s
+              priority 3: 1 waiting for 730s, in 0.00/s, out 0.00/s
             poll normal 1
-              310s kept to 1, 0 behind
-            at 609
+              730s kept to 1, 0 behind
+            at 1029
             describe normal
-              worker at 310s, rate 100000
+              worker at 730s, rate 100000
               all: 0 waiting for 0s, in 0.00/s, out 0.00/s
               priority 3: 0 waiting for 0s, in 0.00/s, out 0.00/s
-            at 611
+            at 1031
             describe normal
               no such queue
         "#]],

@@ -2,18 +2,13 @@
 
 use crate::{
     base::{
-        fairness::Fairness,
+        fairness::{self, Fairness},
         key::{RunKey, WorkflowKey},
         time::Time,
     },
     deployment::Placement,
     shard::OfferedTask,
 };
-
-pub const PRIORITY_MIN: i32 = 1;
-pub const PRIORITY_MAX: i32 = 5;
-/// What a task without a priority gets: the middle, so that there is room on both sides.
-pub const PRIORITY_DEFAULT: i32 = 3;
 
 /// Names one attempt of one task. Two offers with the same key are the same task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,10 +43,7 @@ impl TaskKey {
 impl Task {
     /// The priority in force.
     pub fn priority(&self) -> i32 {
-        match self.priority_key {
-            ..=0 => PRIORITY_DEFAULT,
-            key => key.min(PRIORITY_MAX),
-        }
+        fairness::priority(self.priority_key)
     }
 
     /// Someone waits for the answer to a query, and it costs the worker little: it overtakes the backlog.

@@ -22,6 +22,7 @@ pub mod retry;
 pub mod signal;
 pub mod start;
 pub mod terminate;
+pub mod time_skipping;
 pub mod timer;
 pub mod update;
 pub mod wake;
@@ -161,6 +162,7 @@ pub fn settle(turn: &mut Turn<'_>) {
     if !turn.execution.is_running() {
         query::unblock(turn);
     }
+    time_skipping::settle(turn);
 }
 
 fn keep_limits(turn: &mut Turn<'_>) {

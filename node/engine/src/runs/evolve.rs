@@ -13,6 +13,7 @@ mod nexus;
 mod pause;
 mod request;
 mod reset;
+mod skipping;
 mod start;
 mod timer;
 mod update;
@@ -29,7 +30,7 @@ use crate::{
         time::Time,
     },
     runs::{
-        execution::Execution,
+        execution::{Execution, begins_ahead},
         fact::{Change, Event, Fact, Record},
     },
 };
@@ -81,7 +82,11 @@ fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
     let at = event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
     let id = event.event_id;
     match attributes {
-        A::WorkflowExecutionStartedEventAttributes(a) => start::started(execution, a, at),
+        A::WorkflowExecutionStartedEventAttributes(a) => {
+            skipping::started(execution, a, at);
+            let at = if begins_ahead(a) { at } else { execution.own_time(at) };
+            start::started(execution, a, at);
+        }
         A::WorkflowTaskScheduledEventAttributes(a) => workflow_task::scheduled(execution, a, id, at),
         A::WorkflowTaskCompletedEventAttributes(a) => workflow_task::completed(execution, a, id, at),
         A::WorkflowTaskFailedEventAttributes(_) | A::WorkflowTaskTimedOutEventAttributes(_) => {
@@ -122,7 +127,13 @@ fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
         A::WorkflowExecutionUnpausedEventAttributes(_) => pause::unpaused(execution),
         A::UpsertWorkflowSearchAttributesEventAttributes(a) => attributes::upserted(execution, a),
         A::WorkflowPropertiesModifiedEventAttributes(a) => attributes::modified(execution, a),
-        A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => start::options_updated(execution, a, at),
+        A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
+            start::options_updated(execution, a, at);
+            skipping::options_updated(execution, a, at);
+        }
+        A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
+            skipping::transitioned(execution, a, at)
+        }
         A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => update::admitted(execution, a, at),
         A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => update::accepted(execution, a, id),
         A::WorkflowExecutionUpdateCompletedEventAttributes(a) => update::completed(execution, a, id),

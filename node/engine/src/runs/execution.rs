@@ -13,6 +13,7 @@ mod nexus;
 mod pause;
 mod request;
 mod reset;
+mod skipping;
 mod start;
 mod stored;
 mod timer;
@@ -37,6 +38,7 @@ pub use self::{
     pause::{Pause, Pauses},
     request::{AttachedRequest, Requests},
     reset::{Copied, MadeByReset, Resets},
+    skipping::{Skipping, begins_ahead, skipped_before},
     start::Origin,
     timer::Timer,
     update::{AdmittedUpdate, Updates},
@@ -117,6 +119,8 @@ pub struct Execution {
     pub updates: Shared<Updates>,
     #[serde(skip)]
     pub resets: Shared<Resets>,
+    #[serde(skip)]
+    pub skipping: Shared<Skipping>,
     #[serde(skip)]
     pub nexus: Shared<Nexus>,
 }

@@ -5,6 +5,8 @@
 //! run has an id that follows from its parent's, signals and cancel requests have request ids, and the rest
 //! is recognised by the state that it would change.
 
+use std::time::Duration;
+
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
     enums::v1::ParentClosePolicy,
@@ -20,7 +22,7 @@ use crate::{
     base::{
         codec::Proto,
         key::{RunKey, WorkflowKey},
-        time::Time,
+        time::{Time, duration},
     },
     runs::{
         decide::terminate::SERVER_IDENTITY,
@@ -130,6 +132,8 @@ pub struct StartChild {
     pub request: Proto<StartWorkflowExecutionRequest>,
     /// What it takes over from its parent.
     pub inherited: Inherited,
+    /// How far its clock is ahead when it begins.
+    pub skipped: Duration,
 }
 
 /// What became of a message.
@@ -292,9 +296,12 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
         search_attributes: a.search_attributes.clone(),
         user_metadata: child.user_metadata.as_ref().map(|metadata| metadata.0.clone()),
         priority: a.priority.clone(),
+        time_skipping_config: a.time_skipping_config.clone(),
         ..Default::default()
     };
+    let skipped = a.time_skipping_state_propagation.as_ref();
     StartChild {
+        skipped: duration(skipped.and_then(|state| state.initial_skipped_duration.as_ref())),
         run_id: child_run_id(execution, id),
         initiated_event_id: id,
         root: Proto(execution.start.root_workflow_execution.clone().unwrap_or_else(|| itself(execution))),

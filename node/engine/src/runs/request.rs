@@ -27,6 +27,18 @@ use crate::{
     runs::message::{Message, Outcome, Subject},
 };
 
+/// What whoever watches a run wants to hear of.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Until {
+    Closed,
+    /// That it has closed, or is paused.
+    Rests,
+    /// The same, or that it has more events than this.
+    Events(i64),
+    /// What became of a fast-forward.
+    Forwarded(String),
+}
+
 /// A request to the workflow that its key names.
 #[derive(Clone, Debug)]
 pub enum Request {
@@ -50,13 +62,10 @@ pub enum Request {
     Read {
         run_id: String,
     },
-    /// Like Read, answered when the run has more than `seen` events, or has closed, or waited `timeout_ms`.
+    /// Like Read, answered when there is something to tell, or the run has closed, or `timeout_ms` have passed.
     Watch {
         run_id: String,
-        seen: i64,
-        until_closed: bool,
-        /// A run that is paused is waited for no longer.
-        until_paused: bool,
+        until: Until,
         timeout_ms: u64,
     },
     ResetSticky {

@@ -10,14 +10,15 @@ use crate::{
         codec::CodecError,
         planted::{self, Bug},
         rows::{
-            ApplyError, Kind, Rows, check_version, current_key, execution_key, history_key, run_row, wake_key,
+            ApplyError, Kind, Rows, check_version, current_key, execution_key, history_key, history_start,
+            run_row, wake_key,
         },
     },
     runs::{
         evolve::evolve_change,
         execution::Execution,
         fact::{Change, Event, Fact},
-        todo,
+        todo::{self, OwedRow},
     },
     visibility::{Row as ListRow, index},
 };
@@ -54,18 +55,19 @@ fn write(
 ) -> Result<(), CodecError> {
     let run = &change.run;
     if before.is_none() {
-        rows.put(current_key(&run.workflow), run.run_id.as_bytes().to_vec());
+        rows.upsert(current_key(&run.workflow), run.run_id.as_bytes().to_vec());
     }
     let events: Vec<&Event> = change.facts.iter().filter_map(event_of).collect();
     for events in in_rows(&events) {
         rows.put_new(history_key(run, events[0].event.event_id), history_bytes(events));
     }
-    let owed = (before.is_some_and(todo::owes), todo::owes(after));
+    let owed = (before.and_then(OwedRow::of), OwedRow::of(after));
     match owed {
-        (false, true) if !planted::is(Bug::OwedRowMissing) => {
-            rows.put_new(run_row(Kind::Owed, run), Vec::new())
+        (None, Some(owed)) if !planted::is(Bug::OwedRowMissing) => {
+            rows.put_new(run_row(Kind::Owed, run), owed.encode());
         }
-        (true, false) => rows.delete(run_row(Kind::Owed, run)),
+        (Some(_), None) => rows.delete(run_row(Kind::Owed, run)),
+        (Some(before), Some(owed)) if before != owed => rows.put(run_row(Kind::Owed, run), owed.encode()),
         _ => {}
     }
     let wakes = (before.and_then(todo::wake_at), todo::wake_at(after));
@@ -83,7 +85,10 @@ fn write(
         let old = before.map(ListRow::of);
         index::replace(rows, run.workflow.slot(), old.as_ref(), Some(&ListRow::of(after)))?;
     }
-    rows.put_state(run_row(Kind::Execution, run), after.clone());
+    match before {
+        None => rows.put_new_state(execution_key(run), after.clone()),
+        Some(_) => rows.put_state(execution_key(run), after.clone()),
+    }
     Ok(())
 }
 
@@ -104,8 +109,11 @@ pub(crate) fn delete(
         rows.delete(current_key(&run.workflow));
     }
     rows.delete(run_row(Kind::Execution, run));
-    rows.delete_range(history_key(run, 0), history_key(run, i64::MAX));
-    rows.delete(run_row(Kind::Owed, run));
+    rows.delete_numbered(history_start(run));
+    // To remove a row that is not there would leave a tombstone, which each new leader reads.
+    if before.is_none_or(todo::owes) {
+        rows.delete(run_row(Kind::Owed, run));
+    }
     if let Some(before) = before {
         if let Some(wake) = todo::wake_at(before) {
             rows.delete(wake_key(wake, run));
@@ -176,5 +184,5 @@ pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeE
 
 /// A wake row says when it was written, by the clock of its time.
 pub fn wake_value(execution: &Execution) -> Vec<u8> {
-    execution.latest.0.to_be_bytes().to_vec()
+    execution.world_time(execution.latest).0.to_be_bytes().to_vec()
 }

@@ -1,7 +1,7 @@
 //! Runs whose history was written by a clock that was ahead, and has been set back since.
 //!
-//! A timer of ten seconds that was started "tomorrow" would fire tomorrow. So what such a run waits for is moved to where it
-//! would be, had the latest thing in its history happened just now. What was started before the clock went
+//! A timer of ten seconds that was started "tomorrow" would fire tomorrow. So what such a run waits for is moved to
+//! where it would be, had the latest thing in its history happened just now. What was started before the clock went
 //! wrong stays as it is: late is better than early.
 
 use std::time::Duration;

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use everlog_proto::api::enums::v1::ParentClosePolicy;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     base::{
+        codec::{self, CodecError},
         fairness::Fairness,
         planted::{self, Bug},
         time::{Time, set_duration},
@@ -53,6 +55,7 @@ pub fn tasks<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) ->
     if !execution.hands_out() {
         return tasks;
     }
+    let now = execution.own_time(now);
     if let Some(task) = execution.tasks.owed.as_ref().or(volatile.speculative.as_ref())
         && volatile.started.is_none()
     {
@@ -68,7 +71,7 @@ pub fn tasks<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) ->
             scheduled_event_id: task.scheduled_event_id,
             attempt: task.attempt,
             stamp: if execution.tasks.owed.is_some() { 0 } else { workflow_task::stamp(task) },
-            scheduled_time: task.scheduled_time.min(waits_since),
+            scheduled_time: execution.world_time(task.scheduled_time.min(waits_since)),
         });
     }
     for (id, activity) in execution.activities.iter() {
@@ -79,7 +82,7 @@ pub fn tasks<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) ->
                 scheduled_event_id: *id,
                 attempt: activity.attempt,
                 stamp: activity.stamp,
-                scheduled_time: activity.scheduled_time,
+                scheduled_time: execution.world_time(activity.scheduled_time),
                 priority: priority.as_ref().map_or(0, |p| p.priority_key),
                 fairness: Fairness::of(priority.as_ref()),
             });
@@ -131,6 +134,7 @@ pub fn messages(execution: &Execution) -> Vec<Subject> {
 /// What of it may be said now: what has failed before is put off for a while.
 pub fn due_messages(execution: &Execution, now: Time) -> Vec<Subject> {
     let mut subjects = messages(execution);
+    let now = execution.own_time(now);
     subjects.retain(|subject| {
         let attempts = match subject {
             Subject::NexusStart(id, _) => execution.nexus.operations.get(id).map(|o| &o.start),
@@ -153,6 +157,72 @@ pub fn owes(execution: &Execution) -> bool {
     owes_tasks(execution) || !messages(execution).is_empty()
 }
 
+/// Whether nothing will happen to the run any more, but for its deletion.
+pub fn is_settled(execution: &Execution) -> bool {
+    !execution.is_running() && messages(execution).is_empty()
+}
+
+/// Whether a worker or the messenger is busy with the run, or has something to do for it at this moment. Workers may
+/// have left attempts to somebody else.
+pub fn is_worked_on(execution: &Execution, now: Time, is_left: impl Fn(&Activity) -> bool) -> bool {
+    let own = execution.own_time(now);
+    let has_work = |activity: &Activity| match activity.started {
+        Some(_) => !is_left(activity),
+        None => execution.hands_out() && !activity.is_paused() && activity.scheduled_time <= own,
+    };
+    !due_messages(execution, now).is_empty()
+        || execution.is_running() && execution.activities.values().any(|activity| has_work(activity))
+        || execution.hands_out() && (execution.tasks.owed.is_some() || !execution.updates.admitted.is_empty())
+}
+
+/// What the row of a run that owes something says of it, so that a new leader need not look at each that waits for the
+/// same workers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OwedRow {
+    /// All that is owed, if that is one workflow task on the run's own queue.
+    pub only: Option<OwedTask>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OwedTask {
+    pub queue: String,
+    pub priority_key: i32,
+    pub since: Time,
+}
+
+const OWED_ROW_KIND: u8 = b'o';
+const OWED_ROW_VERSION: u8 = 1;
+
+impl OwedRow {
+    /// None if the run owes nothing.
+    pub fn of(execution: &Execution) -> Option<OwedRow> {
+        if !owes(execution) {
+            return None;
+        }
+        let task = execution.tasks.owed.as_ref().filter(|task| {
+            task.sticky_timeout.is_none()
+                && execution.hands_out()
+                && execution.activities.is_empty()
+                && execution.updates.admitted.is_empty()
+                && messages(execution).is_empty()
+        });
+        let only = task.map(|task| OwedTask {
+            queue: execution.task_queue().to_owned(),
+            priority_key: execution.start.priority.as_ref().map_or(0, |priority| priority.priority_key),
+            since: execution.world_time(task.scheduled_time),
+        });
+        Some(OwedRow { only })
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(OWED_ROW_KIND, OWED_ROW_VERSION, self)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<OwedRow, CodecError> {
+        codec::decode(OWED_ROW_KIND, OWED_ROW_VERSION, bytes)
+    }
+}
+
 /// Whether the run owes a task now or will as soon as a back-off passes. Runs that only wait for time or
 /// for the world are not looked at by a new leader.
 fn owes_tasks(execution: &Execution) -> bool {
@@ -165,17 +235,20 @@ fn owes_tasks(execution: &Execution) -> bool {
 /// The earliest moment at which something of this run falls due, by what is persisted alone. A wake-up
 /// row is kept for it, so that a sleeping run costs no memory.
 pub fn wake_at(execution: &Execution) -> Option<Time> {
-    earliest(execution, None)
+    earliest(execution, None).map(|own| execution.world_time(own))
 }
 
 /// The same with what the leader alone knows: a task in a worker's hands cannot time out on its way to
 /// one, a retry whose back-off has passed is a task and no wake-up.
 pub fn wake_at_of_leader(execution: &Execution, volatile: &Volatile, now: Time) -> Option<Time> {
+    let now = execution.own_time(now);
     let started = volatile.started.as_ref().map(|task| task.deadline);
     let started = started.filter(|_| !planted::is(Bug::HeldTaskForgotten));
     let queries = volatile.queries.values().map(|query| query.deadline).min();
     let updates = updates_wake_at(execution, volatile, now);
-    [started, queries, updates, earliest(execution, Some((volatile, now)))].into_iter().flatten().min()
+    let own =
+        [started, queries, updates, earliest(execution, Some((volatile, now)))].into_iter().flatten().min();
+    own.map(|own| execution.world_time(own))
 }
 
 /// When something falls due for updates that wait: the answer to a caller, a note in the state, the end of a
@@ -213,7 +286,8 @@ fn earliest(execution: &Execution, leader: Option<(&Volatile, Time)>) -> Option<
         let put_off = unsettled.filter_map(|callback| put_off(&callback.attempts, leader)).min();
         return kept.or_else(|| put_off.filter(|_| callback::are_triggered(execution)));
     }
-    let mut due: Vec<Option<Time>> = vec![execution.run_expiration, execution.expiration()];
+    let mut due: Vec<Option<Time>> =
+        vec![execution.run_expiration, execution.expiration(), execution.skipping.pending_target()];
     if execution.is_backing_off() {
         due.push(Some(execution.execution_time));
     }

@@ -92,9 +92,14 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// The time by the run's own clock.
+    pub fn now(&self) -> Time {
+        self.execution.own_time(self.stamp.now)
+    }
+
     /// Adds an event now. Returns its id; 0 if it has to wait for the running workflow task.
     pub fn event(&mut self, attributes: Attributes) -> i64 {
-        self.event_at(self.stamp.now, attributes)
+        self.event_at(self.now(), attributes)
     }
 
     /// Adds an event that happened at another moment, such as the start of an activity's attempt.
@@ -145,7 +150,7 @@ impl<'a> Turn<'a> {
     /// An event that older workers may skip.
     pub fn ignorable_event(&mut self, attributes: Attributes, links: Vec<Link>) -> i64 {
         self.worker_may_ignore = true;
-        self.full_event(self.stamp.now, attributes, None, links)
+        self.full_event(self.now(), attributes, None, links)
     }
 
     pub fn record(&mut self, record: Record) {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{
-    Answer, Call, World,
+    Answer, Call, OfferedTask, Output, World,
     outgoing::{Outgoing, Parked},
     proposer::{Proposer, Weight, not_led},
 };
@@ -26,6 +26,13 @@ use crate::{
 pub const ACTOR_WAITING_MAX: usize = 20_000;
 /// Due subjects of a kind that are woken in one turn.
 pub const WAKES_PER_TURN_MAX: usize = 512;
+/// Due subjects of a kind whose decisions are on their way through the log. Who calls meanwhile waits for no more than
+/// these, however many fall due in the same second.
+pub(super) const WOKEN_MAX: usize = 12;
+/// As many more are woken after this time, however long the log takes.
+pub(super) const WOKEN_PATIENCE: Duration = Duration::from_millis(50);
+/// Rows that fall due within one such span are read slot by slot, since those of a slot share their blocks.
+const SLOT_TURN: Duration = Duration::from_secs(10);
 /// Steps that the actors of a kind may take in one turn, where a decision is a search.
 const STEPS_PER_TURN_MAX: usize = crate::schedule::turn::STEPS_PER_TURN_MAX;
 
@@ -61,6 +68,11 @@ pub(super) trait Actor: Debug + Sized {
 
     /// Decides what follows from the time that has passed.
     fn wake(&mut self, _stamp: &Stamp<'_>, _batch: &mut Batch<Self::Changes>, _world: &dyn World) {}
+
+    /// Whether it waits for an answer of which the tables know nothing.
+    fn is_asking(&self) -> bool {
+        false
+    }
 
     /// Whether nothing of it remains: whoever comes next meets one that has never been.
     fn is_gone(&self) -> bool {
@@ -166,6 +178,8 @@ struct Active<A: Actor> {
     replies: Vec<Answer>,
     wake: Option<Time>,
     idle_since: Option<Time>,
+    /// Its time has come, and what follows from that is not committed yet.
+    woken: bool,
 }
 
 #[derive(Debug)]
@@ -179,6 +193,10 @@ enum Waiting<R> {
 #[derive(Debug)]
 struct Asleep {
     runs: Vec<(Arc<str>, Parked)>,
+    /// When there is something to decide.
+    due: Option<Time>,
+    /// The first row that would wake one of these runs.
+    row: Option<Time>,
     /// As the index of wake-ups has it.
     wake: Option<Time>,
 }
@@ -205,6 +223,12 @@ pub(super) struct Actors<A: Actor> {
     /// Actors that may be dropped, least recently used first.
     idle: BTreeSet<(Time, A::Key)>,
     sleeping: BTreeMap<u16, Sleeping>,
+    /// How many are woken.
+    woken: usize,
+    /// When more may be woken than [`WOKEN_MAX`].
+    patient_until: Time,
+    /// While more is due than may be woken, rows and actors take turns.
+    are_rows_first: bool,
 }
 
 impl<A: Actor> Default for Actors<A> {
@@ -217,6 +241,9 @@ impl<A: Actor> Default for Actors<A> {
             wakes: BTreeSet::new(),
             idle: BTreeSet::new(),
             sleeping: BTreeMap::new(),
+            woken: 0,
+            patient_until: Time(0),
+            are_rows_first: false,
         }
     }
 }
@@ -298,10 +325,15 @@ impl<A: Actor> Actors<A> {
         world: &dyn World,
         proposer: &mut Proposer,
     ) {
-        let active = self.activate(key, world);
-        active.actor.load_run(run_id, world);
-        active.waiting.push_back(Waiting::Wake);
+        self.activate(key, world).actor.load_run(run_id, world);
+        self.push_wake(key);
         self.touch(now, key, proposer);
+    }
+
+    fn push_wake(&mut self, key: &A::Key) {
+        let Some(active) = self.active.get_mut(key) else { return };
+        active.waiting.push_back(Waiting::Wake);
+        self.woken += usize::from(!std::mem::replace(&mut active.woken, true));
     }
 
     /// Brings a run into memory that owes something, and tells others of that.
@@ -331,47 +363,86 @@ impl<A: Actor> Actors<A> {
 
     /// Wakes what is due: actors in memory, and the others by their rows.
     fn wake_due(&mut self, now: Time, world: &dyn World, proposer: &mut Proposer) {
+        let room = if now < self.patient_until { WOKEN_MAX.saturating_sub(self.woken) } else { WOKEN_MAX };
+        let full = self.woken + room;
+        for by_rows in [self.are_rows_first, !self.are_rows_first] {
+            match by_rows {
+                true => self.wake_slots(now, full, world, proposer),
+                false => self.wake_at_hand(now, full, world, proposer),
+            }
+        }
+        if room > 0 && self.woken >= full {
+            self.patient_until = now + WOKEN_PATIENCE;
+            self.are_rows_first ^= true;
+        }
+    }
+
+    /// Wakes active and parked ones, until so many are woken.
+    fn wake_at_hand(&mut self, now: Time, full: usize, world: &dyn World, proposer: &mut Proposer) {
         let mut budget = WAKES_PER_TURN_MAX;
         while budget > 0
+            && self.woken < full
             && let Some((_, key)) = self.wakes.first().filter(|(at, _)| *at <= now).cloned()
         {
             budget -= 1;
             self.wakes.pop_first();
+            if self.repeat(now, &key, proposer) {
+                continue;
+            }
             let active = self.activate(&key, world);
             active.wake = None;
             if active.actor.is_due(now) {
-                active.waiting.push_back(Waiting::Wake);
+                self.push_wake(&key);
             }
             self.touch(now, &key, proposer);
         }
-        // What is to be repeated does not hold up what is due.
-        let mut budget = WAKES_PER_TURN_MAX;
-        let is_due = |(slot, sleeping): (&u16, &Sleeping)| sleeping.at.filter(|at| *at <= now).map(|_| *slot);
-        for slot in self.sleeping.iter().filter_map(is_due).collect::<Vec<_>>() {
-            if budget == 0 {
+    }
+
+    /// Wakes by rows, until so many are woken: the slots that have waited longest first.
+    fn wake_slots(&mut self, now: Time, full: usize, world: &dyn World, proposer: &mut Proposer) {
+        let due = |(slot, sleeping): (&u16, &Sleeping)| {
+            sleeping.at.filter(|at| *at <= now).map(|at| (at.0 / SLOT_TURN.as_nanos() as i64, *slot))
+        };
+        let mut slots: Vec<_> = self.sleeping.iter().filter_map(due).collect();
+        slots.sort_unstable();
+        for (_, slot) in slots {
+            if self.woken >= full {
                 break;
             }
-            budget -= self.wake_slot(now, slot, budget, world, proposer);
+            self.wake_slot(now, slot, full - self.woken, world, proposer);
         }
     }
 
-    /// Wakes what the rows of a slot say is due. Returns how many rows were read.
-    fn wake_slot(
-        &mut self,
-        now: Time,
-        slot: u16,
-        most: usize,
-        world: &dyn World,
-        proposer: &mut Proposer,
-    ) -> usize {
-        let Some(kind) = A::WAKE_ROWS else { return 0 };
+    /// Repeats the offers of one that is not in memory. False if it is needed there.
+    fn repeat(&mut self, now: Time, key: &A::Key, proposer: &mut Proposer) -> bool {
+        let Some(asleep) = self.parked.get_mut(key) else { return false };
+        if asleep.due.is_some_and(|due| due <= now) {
+            return false;
+        }
+        for (_, parked) in &mut asleep.runs {
+            let Some(offers) = parked.repeated(now) else { return false };
+            offers.into_iter().for_each(|offer| proposer.say(Output::Offer(offer)));
+        }
+        let again = asleep.runs.iter().filter_map(|(_, parked)| parked.again_at());
+        asleep.wake = again.chain(asleep.due).min();
+        self.wakes.extend(asleep.wake.map(|at| (at, key.clone())));
+        true
+    }
+
+    /// Wakes what the rows of a slot say is due.
+    fn wake_slot(&mut self, now: Time, slot: u16, most: usize, world: &dyn World, proposer: &mut Proposer) {
+        let Some(kind) = A::WAKE_ROWS else { return };
         let mut from = self.sleeping.get(&slot).map_or_else(Vec::new, |sleeping| sleeping.read.clone());
         match from.is_empty() {
             true => from = rows::kind_start(slot, kind),
             false => from.push(0),
         }
-        let until = rows::time_key(slot, kind, Time(now.0.saturating_add(1)));
-        let found = if from < until { world.first_rows(from, until, most) } else { Vec::new() };
+        let mut found = world.first_rows(from, rows::kind_end(slot, kind), most + 1);
+        let time_of = |row: &[u8]| rows::split_time(row).map_or(Time(i64::MIN), |(at, _)| at);
+        let due = found.partition_point(|(row, _)| time_of(row) <= now).min(most);
+        // Rows before that belong to what is in memory from here on.
+        let next = found.get(due).map(|(row, _)| time_of(row));
+        found.truncate(due);
         for (row, _) in &found {
             if let Some((key, run_id)) = A::of_wake_row(row)
                 && !self.is_at_hand(&key, &run_id)
@@ -379,15 +450,11 @@ impl<A: Actor> Actors<A> {
                 self.wake(now, &key, &run_id, world, proposer);
             }
         }
-        // Rows up to now belong to what is in memory from here on.
-        let next = if found.len() < most { first_wake::<A>(slot, Time(now.0 + 1), world) } else { Some(now) };
         let sleeping = self.sleeping.entry(slot).or_default();
         sleeping.at = next;
-        let count = found.len();
         if let Some((last, _)) = found.into_iter().next_back() {
             sleeping.read = last;
         }
-        count
     }
 
     /// Whether the index of wake-ups has a run.
@@ -463,11 +530,55 @@ impl<A: Actor> Actors<A> {
         }
     }
 
+    /// A queue has no room for a task of this run.
+    pub(super) fn hold(
+        &mut self,
+        now: Time,
+        key: &A::Key,
+        run_id: &str,
+        task: &OfferedTask,
+        proposer: &mut Proposer,
+    ) {
+        if let Some(active) = self.active.get_mut(key) {
+            let of_run = active.actor.outgoing().filter(|(id, _)| ***id == *run_id);
+            of_run.for_each(|(_, outgoing)| outgoing.hold(task));
+            self.touch(now, key, proposer);
+        } else if let Some(parked) = self.parked.get_mut(key) {
+            parked.runs.iter_mut().filter(|(id, _)| **id == *run_id).for_each(|(_, run)| run.hold(task));
+            if parked.runs.iter().all(|(_, run)| run.is_empty()) && parked.row.is_none_or(|row| row > now) {
+                // Its rows wake it from now on, like one of which nobody was told.
+                let Some(Asleep { row, wake, .. }) = self.parked.remove(key) else { return };
+                if let Some(wake) = wake {
+                    self.wakes.remove(&(wake, key.clone()));
+                }
+                if let Some(row) = row {
+                    self.sleep(A::slot(key), row);
+                }
+            }
+        }
+    }
+
+    /// A run owes a task that was held back: it is offered again.
+    pub(super) fn release(
+        &mut self,
+        now: Time,
+        key: &A::Key,
+        run_id: &str,
+        world: &dyn World,
+        proposer: &mut Proposer,
+    ) {
+        let active = self.activate(key, world);
+        active.actor.load_run(run_id, world);
+        let of_run = active.actor.outgoing().filter(|(id, _)| ***id == *run_id);
+        of_run.for_each(|(_, outgoing)| outgoing.release());
+        self.touch(now, key, proposer);
+    }
+
     /// Queues have moved: everything is to be offered anew, now.
     pub(super) fn forget_offers(&mut self, now: Time, proposer: &mut Proposer) {
         for key in self.parked.keys().cloned().collect::<Vec<_>>() {
             let Some(parked) = self.parked.get_mut(&key) else { continue };
-            if parked.runs.iter_mut().fold(false, |had, (_, parked)| parked.forget_offers() || had) {
+            if parked.runs.iter_mut().fold(false, |had, (_, parked)| parked.forget_offers(now) || had) {
                 self.look_at(key, now);
             }
         }
@@ -500,7 +611,7 @@ impl<A: Actor> Actors<A> {
                 }
             }
             let (waiting, replies) = (VecDeque::new(), Vec::new());
-            Active { actor, waiting, in_flight: false, replies, wake, idle_since: None }
+            Active { actor, waiting, in_flight: false, replies, wake, idle_since: None, woken: false }
         })
     }
 
@@ -520,6 +631,7 @@ impl<A: Actor> Actors<A> {
             self.ready.insert(key.clone());
             return;
         }
+        self.woken -= usize::from(std::mem::take(&mut active.woken));
         active.actor.reach_out(key, now, proposer);
         let repeated = active.actor.outgoing().filter_map(|(_, outgoing)| outgoing.again_at()).min();
         active.wake = active.actor.wake_at(now).into_iter().chain(repeated).min();
@@ -540,20 +652,36 @@ impl<A: Actor> Actors<A> {
                 break;
             }
             let Some(Active { mut actor, wake, .. }) = self.active.remove(&key) else { continue };
-            let outgoing =
-                actor.outgoing().map(|(id, outgoing)| (id.clone(), std::mem::take(outgoing).park()));
-            let runs: Vec<_> = outgoing.filter_map(|(id, parked)| Some((id, parked?))).collect();
-            let is_parked = |run_id: &str| runs.iter().any(|(id, _)| **id == *run_id);
-            let rows = actor.row_wakes().into_iter().filter(|(run_id, _)| !is_parked(run_id));
-            if let Some(at) = rows.map(|(_, at)| at).min() {
+            // The row of a task that waits may lie in the past, and says nothing of its time-outs then.
+            let has_past_row = actor.row_wakes().iter().any(|(_, at)| *at <= now);
+            let park = |(id, outgoing): (&Arc<str>, &mut Outgoing)| {
+                let stays = has_past_row && outgoing.is_held();
+                Some((id.clone(), std::mem::take(outgoing).park().or(stays.then(Parked::default))?))
+            };
+            let runs: Vec<_> = actor.outgoing().filter_map(park).collect();
+            let rows = actor.row_wakes();
+            let first_row = |of_parked| {
+                let is_parked = |run_id: &str| runs.iter().any(|(id, _)| **id == *run_id);
+                rows.iter().filter(|(run_id, _)| is_parked(run_id) == of_parked).map(|(_, at)| *at).min()
+            };
+            if let Some(at) = first_row(false) {
                 self.sleep(A::slot(&key), at);
             }
             if !runs.is_empty() {
-                self.parked.insert(key, Asleep { runs, wake });
+                // As of its last turn: a retry that has fallen due since was not offered yet.
+                let (due, row) = (actor.wake_at(since), first_row(true));
+                self.parked.insert(key, Asleep { runs, due, row, wake });
             } else if let Some(wake) = wake {
                 self.wakes.remove(&(wake, key));
             }
         }
+    }
+
+    /// Whether anything is decided, written or asked at this moment.
+    pub(super) fn is_busy(&self) -> bool {
+        let is_busy =
+            |active: &Active<A>| active.in_flight || !active.waiting.is_empty() || active.actor.is_asking();
+        self.active.values().any(is_busy)
     }
 
     /// When something wants to be done, if nothing happens before.
@@ -564,7 +692,9 @@ impl<A: Actor> Actors<A> {
         let active = self.wakes.first().map(|(at, _)| *at);
         let sleeping = self.sleeping.values().filter_map(|sleeping| sleeping.at).min();
         let idle = self.idle.first().map(|(since, _)| *since + A::IDLE_KEPT);
-        [active, sleeping, idle].into_iter().flatten().min()
+        let at = [active, sleeping, idle].into_iter().flatten().min()?;
+        // Before that, what is committed makes room.
+        Some(if self.woken >= WOKEN_MAX { at.max(self.patient_until) } else { at })
     }
 }
 

@@ -9,7 +9,11 @@ use everlog_proto::api::{
 
 use crate::{
     base::{codec::Proto, reject::Reject},
-    runs::{execution::Execution, reply::Reply, request::Request},
+    runs::{
+        execution::Execution,
+        reply::Reply,
+        request::{Request, Until},
+    },
     schedule::ask::{Ask, Asked, Closed},
 };
 
@@ -34,13 +38,9 @@ impl Ask {
                 reason: stopping.reason.clone(),
                 ..Default::default()
             })),
-            Ask::Watch { timeout_ms, .. } => Request::Watch {
-                run_id: String::new(),
-                seen: i64::MAX,
-                until_closed: true,
-                until_paused: false,
-                timeout_ms: *timeout_ms,
-            },
+            Ask::Watch { timeout_ms, .. } => {
+                Request::Watch { run_id: String::new(), until: Until::Closed, timeout_ms: *timeout_ms }
+            }
         }
     }
 

@@ -6,16 +6,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::OfferedTask;
+use super::{Offer, OfferedTask};
 use crate::{
     base::time::Time,
     runs::message::{Message, Subject},
 };
 
 const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
-const OFFER_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// How soon a task is offered again after a queue refused it: soon at first, since the queue may only be
-/// moving. A queue that goes on refusing is full, and has work for its workers until we come back.
+const OFFER_INTERVAL_MAX: Duration = Duration::from_secs(5 * 60);
+/// How soon a task is offered again after it could not be: soon at first, since the queue may only be moving.
 const OFFER_AFTER_REFUSAL_MIN: Duration = Duration::from_millis(200);
 const OFFER_AFTER_REFUSAL_MAX: Duration = Duration::from_secs(10);
 /// More doublings than any of these intervals needs.
@@ -28,15 +27,22 @@ const ASK_AFTER: Duration = Duration::from_secs(2);
 /// What others have been told of a run: when it is to be repeated, and how often it was said.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    offered: BTreeMap<OfferedTask, Told>,
+    offered: BTreeMap<OfferedTask, Offered>,
     sent: BTreeMap<Subject, Told>,
 }
 
-/// The same while the run is not in memory, as small as it can be: a hundred thousand tasks may wait for workers.
+/// The same while the run is not in memory: a hundred thousand tasks may wait for workers. Offers are repeated without
+/// it.
 #[derive(Debug, Default)]
 pub(super) struct Parked {
-    offered: Vec<(OfferedTask, Told)>,
+    offered: Vec<Offered>,
     sent: Vec<(Subject, Told)>,
+}
+
+#[derive(Debug)]
+struct Offered {
+    told: Told,
+    offer: Box<Offer>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,15 +70,21 @@ fn doubled(interval: Duration, times: u32) -> Duration {
 }
 
 impl Outgoing {
-    /// Notes that a task is offered, if it is time for that.
-    pub(super) fn offer(&mut self, task: &OfferedTask, now: Time) -> bool {
-        let before = self.offered.get(task);
-        let is_due = before.is_none_or(|told| told.again_at <= now);
-        if is_due {
-            let told = Told::again(now, before.map_or(0, |told| told.times));
-            self.offered.insert(task.clone(), told);
+    /// The offer of a task, if it is time for that, which is noted.
+    pub(super) fn offer(
+        &mut self,
+        task: OfferedTask,
+        now: Time,
+        make: impl FnOnce(OfferedTask) -> Offer,
+    ) -> Option<Offer> {
+        let before = self.offered.get(&task).map(|offered| offered.told);
+        if before.is_some_and(|told| told.again_at > now) {
+            return None;
         }
-        is_due
+        let offer = make(task.clone());
+        let told = Told::again(now, before.map_or(0, |told| told.times));
+        self.offered.insert(task, Offered { told, offer: Box::new(offer.clone()) });
+        Some(offer)
     }
 
     /// Tasks that are no longer owed are forgotten.
@@ -120,13 +132,31 @@ impl Outgoing {
 
     /// When something is to be repeated.
     pub(super) fn again_at(&self) -> Option<Time> {
-        self.offered.values().chain(self.sent.values()).map(|told| told.again_at).min()
+        let offered = self.offered.values().map(|offered| &offered.told);
+        offered.chain(self.sent.values()).map(|told| told.again_at).min()
     }
 
     /// A queue refused a task, or nobody could be reached with a message.
     pub(super) fn refused(&mut self, now: Time) {
         let messages = self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, told)| told);
-        self.offered.values_mut().chain(messages).for_each(|told| told.put_off(now));
+        let offered = self.offered.values_mut().map(|offered| &mut offered.told);
+        offered.chain(messages).for_each(|told| told.put_off(now));
+    }
+
+    /// A queue has no room for a task: [somebody](super::held_back) says when it is offered again.
+    pub(super) fn hold(&mut self, task: &OfferedTask) {
+        if let Some(offered) = self.offered.get_mut(task) {
+            offered.told.again_at = Time::NEVER;
+        }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.offered.values().any(|offered| offered.told.again_at == Time::NEVER)
+    }
+
+    /// What was held back is offered now.
+    pub(super) fn release(&mut self) {
+        self.offered.retain(|_, offered| offered.told.again_at < Time::NEVER);
     }
 
     /// Everything is to be said anew, but for calls, which somebody is making.
@@ -136,31 +166,60 @@ impl Outgoing {
     }
 
     /// None if nobody has been told anything.
-    pub(super) fn park(self) -> Option<Parked> {
-        let parked = Parked { offered: Vec::from_iter(self.offered), sent: Vec::from_iter(self.sent) };
-        (!parked.offered.is_empty() || !parked.sent.is_empty()).then_some(parked)
+    pub(super) fn park(mut self) -> Option<Parked> {
+        self.release();
+        let offered = self.offered.into_values().collect();
+        let parked = Parked { offered, sent: Vec::from_iter(self.sent) };
+        (!parked.is_empty()).then_some(parked)
     }
 }
 
 impl Parked {
     pub(super) fn unpark(self) -> Outgoing {
-        Outgoing { offered: BTreeMap::from_iter(self.offered), sent: BTreeMap::from_iter(self.sent) }
+        let offered = self.offered.into_iter().map(|offered| (offered.offer.task.clone(), offered));
+        Outgoing { offered: offered.collect(), sent: BTreeMap::from_iter(self.sent) }
+    }
+
+    /// The offers that are to be repeated now. None if there is something else to say, for which the run is needed.
+    pub(super) fn repeated(&mut self, now: Time) -> Option<Vec<Offer>> {
+        if self.sent.iter().any(|(_, told)| told.again_at <= now) {
+            return None;
+        }
+        let due = self.offered.iter_mut().filter(|offered| offered.told.again_at <= now);
+        let repeated = due.map(|offered| {
+            offered.told = Told::again(now, offered.told.times);
+            (*offered.offer).clone()
+        });
+        Some(repeated.collect())
+    }
+
+    pub(super) fn again_at(&self) -> Option<Time> {
+        let offered = self.offered.iter().map(|offered| &offered.told);
+        offered.chain(self.sent.iter().map(|(_, told)| told)).map(|told| told.again_at).min()
     }
 
     /// Says when the first of the tasks is to be offered again.
     pub(super) fn refused(&mut self, now: Time) -> Option<Time> {
-        let told = self.offered.iter_mut().map(|(_, told)| {
-            told.put_off(now);
-            told.again_at
+        let told = self.offered.iter_mut().map(|offered| {
+            offered.told.put_off(now);
+            offered.told.again_at
         });
         told.min()
     }
 
-    /// Everything but calls is to be said anew. Whether there is any of that.
-    pub(super) fn forget_offers(&mut self) -> bool {
-        let told = self.offered.len() + self.sent.len();
-        self.offered.clear();
-        self.sent.retain(|(subject, _)| subject.is_call());
-        self.sent.len() < told
+    /// A queue has no room for a task.
+    pub(super) fn hold(&mut self, task: &OfferedTask) {
+        self.offered.retain(|offered| offered.offer.task != *task);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.offered.is_empty() && self.sent.is_empty()
+    }
+
+    /// Everything but calls is to be said anew, now. Whether there is any of that.
+    pub(super) fn forget_offers(&mut self, now: Time) -> bool {
+        let messages = self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, told)| told);
+        let told = self.offered.iter_mut().map(|offered| &mut offered.told).chain(messages);
+        told.map(|told| *told = Told { again_at: now, times: 0 }).count() > 0
     }
 }

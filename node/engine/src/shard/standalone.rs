@@ -186,9 +186,8 @@ impl Actor for Standalone {
         for run in self.runs.values_mut() {
             let offer = offer(&run.state, now);
             run.outgoing.keep_offers(|task| offer.as_ref().is_some_and(|offer| offer.task == *task));
-            if let Some(offer) = offer.filter(|offer| run.outgoing.offer(&offer.task, now)) {
-                proposer.say(Output::Offer(offer));
-            }
+            let due = offer.and_then(|offer| run.outgoing.offer(offer.task.clone(), now, |_| offer));
+            due.into_iter().for_each(|offer| proposer.say(Output::Offer(offer)));
             let mut call = match run.state.run.kind {
                 Kind::Activity => None,
                 Kind::Operation => operation::owed(&run.state, now),

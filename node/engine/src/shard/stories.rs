@@ -1,6 +1,6 @@
 //! What the shard does with many requests at once, with large ones, and with many tasks that nobody takes.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use everlog_proto::api::{
     common::v1::{Payload, Payloads, WorkflowExecution, WorkflowType},
@@ -13,9 +13,13 @@ use everlog_proto::api::{
         StartWorkflowExecutionRequest, UpdateScheduleRequest,
     },
 };
+use expect_test::expect;
 use prost::Message;
 
-use super::{ACTORS_IDLE_MAX, ENTRY_BYTES_FULL, ENTRY_FACTS_MAX, Input, Output, Shard};
+use super::{
+    ACTORS_IDLE_MAX, ENTRY_BYTES_FULL, ENTRY_FACTS_MAX, Input, Output, Shard,
+    actors::{WOKEN_MAX, WOKEN_PATIENCE},
+};
 use crate::{
     base::{
         key::{SLOTS, WorkflowKey},
@@ -33,7 +37,8 @@ use crate::{
         request::ScheduleRequest,
         state::{Given, ScheduleKey},
     },
-    testing::{MemoryTables, Story},
+    subject::entry::Entry,
+    testing::{MemoryTables, Story, Written},
 };
 
 const SIGNAL_BYTES: usize = 1 << 20;
@@ -247,6 +252,126 @@ fn a_queue_that_refuses_is_asked_again_soon_and_then_less_often() {
     }
 }
 
+/// What waits for a full queue costs no look at its runs, whether they were parked or have actors, and is not
+/// forgotten.
+#[test]
+fn what_a_full_queue_sends_back_is_kept_until_there_is_room() {
+    const WORKFLOWS: usize = 3 * ACTORS_IDLE_MAX;
+    let mut story = Story::new(Limits::default());
+    for number in 0..WORKFLOWS {
+        story.tell(&format!("start order-{number}"));
+    }
+    let mut offered = story.send_back_offers(0);
+    for _ in 0..120 {
+        story.tell("wait 500ms");
+        offered = story.send_back_offers(offered);
+    }
+    assert!((WORKFLOWS + 100..WORKFLOWS + 250).contains(&offered), "{offered} offers in a minute");
+    // One that waits can be taken all the same, by a worker that was told of it before.
+    story.tell("take order-0");
+    story.tell("finish order-0 complete=done");
+    story.tell("wait 15s");
+    for number in 1..WORKFLOWS {
+        let id = format!("order-{number}");
+        assert!(story.offers_of(Some(&id)) > 1, "{id} is offered again");
+    }
+    assert!(story.end().contains("WorkflowExecutionCompleted"));
+}
+
+/// Tells the same of so many workflows.
+fn tell_each(story: &mut Story, count: usize, lines: &[&str]) {
+    for number in 0..count {
+        lines.iter().for_each(|line| story.tell(&line.replace("ID", &format!("order-{number}"))));
+    }
+}
+
+/// The only row of a run whose retry waits lies in the past.
+#[test]
+fn timers_fire_while_a_retry_is_held_back() {
+    const WORKFLOWS: usize = 100;
+    let mut story = Story::new(Limits::default());
+    let lines = [
+        "start ID",
+        "take ID",
+        "finish ID timer=nap,60s activity=a",
+        "take-activity ID a",
+        "fail-activity ID a",
+    ];
+    tell_each(&mut story, WORKFLOWS, &lines);
+    story.tell("wait 2s");
+    let mut offered = story.offers_of(None);
+    story.tell("new-leader");
+    story.tell("wait 29s");
+    for _ in 0..60 {
+        offered = story.send_back_offers(offered);
+        story.tell("wait 500ms");
+    }
+    assert_eq!(story.end().matches("TimerFired").count(), WORKFLOWS);
+}
+
+#[test]
+fn a_retry_that_falls_due_behind_many_timers_is_offered() {
+    let mut story = Story::new(Limits::default());
+    tell_each(&mut story, 100, &["start ID", "take ID", "finish ID timer=nap,990ms"]);
+    for line in [
+        "start x",
+        "take x",
+        "finish x activity=a activity=b",
+        "take-activity x b",
+        "fail-activity x b",
+        "hold",
+        "wait 1010ms",
+    ] {
+        story.tell(line);
+    }
+    // So many others are asked for that its actor goes while its turn has not come.
+    (0..2 * ACTORS_IDLE_MAX).for_each(|number| story.tell(&format!("signal nobody-{number} hello")));
+    let before = story.offers_of(Some("x"));
+    story.tell("commit");
+    story.tell("wait 500ms");
+    assert_eq!(story.offers_of(Some("x")), before + 1);
+}
+
+#[test]
+fn a_new_leader_serves_calls_before_it_has_offered_all_tasks() {
+    const WORKFLOWS: usize = 300;
+    let mut story = Story::new(Limits::default());
+    tell_each(&mut story, WORKFLOWS, &["start ID queue=ID"]);
+    let (mut shard, now) = (Shard::new((0..SLOTS).collect()), story.waits_since("order-0").expect("a task"));
+    shard.handle(now, Input::Lead { term: 2, seed: 7 }, &story.tables);
+    let mut turns = Vec::new();
+    while shard.wake_at().is_some_and(|at| at <= now) {
+        shard.end_turn(now, &story.tables);
+        turns.push(
+            std::iter::from_fn(|| shard.poll()).filter(|output| matches!(output, Output::Offer(_))).count(),
+        );
+    }
+    assert_eq!(turns, [64, 64, 64, 64, 44]);
+}
+
+/// Else a queue without workers would fill the memory with workflows that have long been gone.
+#[test]
+fn who_owes_nothing_any_more_is_not_held_back() {
+    const WORKFLOWS: usize = 300;
+    let mut story = Story::new(Limits::default());
+    for number in 0..WORKFLOWS {
+        story.tell(&format!("start order-{number}"));
+    }
+    let mut offered = story.send_back_offers(0);
+    assert_eq!(story.held_back(), WORKFLOWS);
+    for number in 0..WORKFLOWS {
+        story.tell(&format!("terminate order-{number}"));
+    }
+    story.tell("wait 15s");
+    for number in 0..WORKFLOWS {
+        story.tell(&format!("start later-{number}"));
+    }
+    offered = story.send_back_offers(offered);
+    story.tell("wait 100ms");
+    assert!(story.held_back() <= WORKFLOWS, "{} tasks are held back", story.held_back());
+    assert!(offered >= 2 * WORKFLOWS);
+}
+
 #[test]
 fn an_actor_that_is_idle_for_long_is_dropped() {
     let mut story = Story::new(Limits::default());
@@ -280,4 +405,102 @@ fn a_new_leader_brings_the_updates_of_more_workflows_than_it_keeps() {
     let forgotten =
         ids.iter().zip(before).filter(|(id, before)| story.offers_of(Some(id)) == *before).count();
     assert_eq!(forgotten, 0, "tasks that were to bring an update to a worker are not offered");
+}
+
+/// A call waits behind a few of those that fall due in the same second, and not behind all of them.
+#[test]
+fn what_falls_due_together_is_woken_little_by_little() {
+    const WORKFLOWS: usize = 200;
+    let (mut shard, mut tables) = (Shard::new((0..SLOTS).collect()), MemoryTables::default());
+    let woken = |shard: &mut Shard, tables: &MemoryTables, now| {
+        shard.end_turn(now, tables);
+        let mut proposed = Vec::new();
+        while let Some(output) = shard.poll() {
+            if let Output::Propose { proposal, entry, .. } = output {
+                proposed.push((proposal, entry));
+            }
+        }
+        proposed
+    };
+    let commit = |shard: &mut Shard, tables: &mut MemoryTables, now, proposed: Vec<(u64, Entry)>| {
+        for (proposal, entry) in proposed {
+            tables.apply(&entry).expect("a committed entry applies");
+            shard.handle(now, Input::Committed { proposal }, tables);
+        }
+    };
+    let parts =
+        |proposed: &[(u64, Entry)]| proposed.iter().map(|(_, entry)| entry.parts.len()).sum::<usize>();
+
+    let (start, due) = (Time(1), Time(1) + Duration::from_secs(3600));
+    shard.handle(start, Input::Lead { term: 1, seed: 7 }, &tables);
+    for call in 0..WORKFLOWS as u64 {
+        let id = format!("order-{call}");
+        let request = StartWorkflowExecutionRequest {
+            workflow_id: id.clone(),
+            workflow_type: Some(WorkflowType { name: "order".into() }),
+            task_queue: Some(TaskQueue { name: "orders".into(), ..TaskQueue::default() }),
+            workflow_start_delay: Some(prost_types::Duration { seconds: 3600, nanos: 0 }),
+            ..Default::default()
+        };
+        let key = WorkflowKey::new("n", &id);
+        shard.handle(start, Input::request(call, (key, Request::Start(Box::new(request)))), &tables);
+    }
+    let proposed = woken(&mut shard, &tables, start);
+    assert_eq!(parts(&proposed), WORKFLOWS);
+    commit(&mut shard, &mut tables, start, proposed);
+
+    let first = woken(&mut shard, &tables, due);
+    assert_eq!(parts(&first), WOKEN_MAX);
+    assert_eq!(parts(&woken(&mut shard, &tables, due)), 0, "the others wait for the log");
+    assert!(shard.wake_at() > Some(due), "and nobody looks at them until then");
+    let later = due + WOKEN_PATIENCE;
+    let second = woken(&mut shard, &tables, later);
+    assert_eq!(parts(&second), WOKEN_MAX, "a slow log does not hold them up for ever");
+    commit(&mut shard, &mut tables, later, first);
+    commit(&mut shard, &mut tables, later, second);
+    let (mut all, mut turns) = (2 * WOKEN_MAX, 0);
+    while all < WORKFLOWS {
+        let proposed = woken(&mut shard, &tables, later);
+        all += parts(&proposed);
+        commit(&mut shard, &mut tables, later, proposed);
+        turns += 1;
+    }
+    assert_eq!((all, turns), (WORKFLOWS, (WORKFLOWS - 2 * WOKEN_MAX).div_ceil(WOKEN_MAX)));
+}
+
+/// Rows are what a disk is given to write, so each of them is counted.
+#[test]
+fn what_a_workflow_writes() {
+    let (mut story, mut before, mut table) =
+        (Story::new(Limits::default()), Written::default(), String::new());
+    for step in [
+        "start order-1",
+        "signal order-1 name=paid",
+        "take order-1",
+        "finish order-1 activity=charge",
+        "take-activity order-1",
+        "complete-activity order-1 charge ok",
+        "take order-1",
+        "finish order-1 complete=done",
+        "delete order-1",
+    ] {
+        story.tell(step);
+        let now = story.written();
+        let (rows, bytes) = (now.rows - before.rows, now.bytes - before.bytes);
+        let removed = now.removed - before.removed;
+        table += &format!("{step:32} {rows:2} rows, {bytes:4} bytes, {removed:2} removed\n");
+        before = now;
+    }
+    expect![[r#"
+        start order-1                     7 rows, 1339 bytes,  0 removed
+        signal order-1 name=paid          2 rows,  679 bytes,  0 removed
+        take order-1                      0 rows,    0 bytes,  0 removed
+        finish order-1 activity=charge    4 rows, 1422 bytes,  0 removed
+        take-activity order-1             0 rows,    0 bytes,  0 removed
+        complete-activity order-1 charge ok  3 rows,  941 bytes,  0 removed
+        take order-1                      0 rows,    0 bytes,  0 removed
+        finish order-1 complete=done      6 rows, 1402 bytes,  4 removed
+        delete order-1                    0 rows,    0 bytes, 11 removed
+    "#]]
+    .assert_eq(&table);
 }

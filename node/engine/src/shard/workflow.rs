@@ -11,6 +11,7 @@ use decide::RunChanges;
 use super::{
     Answer, Call, Offer, OfferedTask, Output, World,
     actors::{Actor, Actors, Batch, WAKES_PER_TURN_MAX},
+    held_back::HeldBack,
     outgoing::Outgoing,
     proposer::Proposer,
 };
@@ -24,13 +25,14 @@ use crate::{
         time::Time,
     },
     runs::{
+        decide::time_skipping,
         execution::Execution,
         fact::Fact,
         message,
         reply::{Reply, StateReply},
-        request::Request,
+        request::{Request, Until},
         set_back,
-        todo::{self, Todo},
+        todo::{self, OwedRow, Todo},
         versioning::Versioning,
         volatile::{QueryState, Volatile},
     },
@@ -42,7 +44,9 @@ pub const ACTORS_IDLE_MAX: usize = 128;
 /// How long.
 pub const ACTOR_IDLE_KEPT: Duration = Duration::from_secs(10);
 /// Runs that a new leader looks at together.
-pub const OWING_PAGE_RUNS: usize = 256;
+pub const OWING_PAGE_RUNS: usize = 64;
+/// Tasks of one queue that a new leader offers at once.
+const TOLD_AT_ONCE_MAX: usize = 64;
 /// A look at a slot counts for at least so many runs.
 const SLOT_LOOK_COST: usize = 8;
 /// Facts that nobody waits for are written with the next change, or after this time.
@@ -78,9 +82,7 @@ pub(super) struct Run {
 struct Watcher {
     call: Call,
     run_id: Arc<str>,
-    seen: i64,
-    until_closed: bool,
-    until_paused: bool,
+    until: Until,
     deadline: Time,
 }
 
@@ -113,23 +115,21 @@ impl Run {
         self.outgoing.keep_offers(|task| owed.binary_search_by(|owed| owed.task.cmp(task)).is_ok());
         let mut offers = Vec::new();
         for Owed { task, queue, scheduled_time, priority, fairness, deadline } in owed {
-            if !self.outgoing.offer(&task, now) {
-                continue;
-            }
-            let queue = queue.to_owned();
-            let is_elsewhere = queue != self.execution.task_queue();
-            let normal_queue = if is_elsewhere { self.execution.task_queue() } else { "" };
-            let placement = self.execution.versioning.placement(normal_queue);
-            offers.push(Offer {
-                run: key.clone(),
-                queue,
-                task,
-                scheduled_time,
-                priority,
-                fairness,
-                placement,
-                deadline,
-            });
+            let execution = &self.execution;
+            offers.extend(self.outgoing.offer(task, now, |task| {
+                let is_elsewhere = queue != execution.task_queue();
+                let normal_queue = if is_elsewhere { execution.task_queue() } else { "" };
+                Offer {
+                    run: key.clone(),
+                    queue: queue.to_owned(),
+                    task,
+                    scheduled_time,
+                    priority,
+                    fairness,
+                    placement: execution.versioning.placement(normal_queue),
+                    deadline,
+                }
+            }));
         }
         offers
     }
@@ -160,9 +160,15 @@ impl Workflow {
             let execution = &run.execution;
             let is_written = run.volatile.speculative.is_none();
             let unwritten = i64::from(run.volatile.started.is_some() && is_written);
-            !execution.is_running()
-                || (watcher.until_paused && execution.is_paused())
-                || (!watcher.until_closed && execution.history_length() + unwritten > watcher.seen)
+            let is_told = match &watcher.until {
+                Until::Closed => false,
+                Until::Rests => execution.is_paused(),
+                Until::Events(seen) => {
+                    execution.is_paused() || execution.history_length() + unwritten > *seen
+                }
+                Until::Forwarded(id) => time_skipping::forwarded(execution, id).is_some(),
+            };
+            is_told || !execution.is_running()
         })
     }
 
@@ -230,6 +236,16 @@ impl Actor for Workflow {
         self.watchers = waiting;
         let answer = |watcher: Watcher| Some((watcher.call, Ok(Reply::State(self.state(&watcher.run_id)?))));
         done.into_iter().filter_map(answer).collect()
+    }
+
+    fn is_asking(&self) -> bool {
+        let mut volatile = self.runs.values().map(|run| &run.volatile);
+        volatile.any(|known| {
+            known.started.is_some()
+                || known.speculative.is_some()
+                || !known.queries.is_empty()
+                || !known.updates.is_empty()
+        })
     }
 
     /// Earlier runs of a chain need no memory: their rows wake them.
@@ -327,27 +343,40 @@ impl Actor for Workflow {
 }
 
 impl Actors<Workflow> {
-    /// Looks at the runs of a slot that owe tasks, a page of them at a time.
-    pub(super) fn take_over_slot(
+    /// Looks at a page of the runs that owe tasks; calls are served between two pages. Once a queue has been told of
+    /// many, the others are held back, and their runs not even read.
+    pub(super) fn take_over_page(
         &mut self,
         now: Time,
-        slot: u16,
+        takeover: &mut Takeover,
+        held_back: &mut HeldBack,
         world: &dyn World,
         proposer: &mut Proposer,
     ) {
-        let mut last: Option<RunKey> = None;
-        loop {
-            let (from, to) = (rows::owed_after(slot, last.as_ref()), rows::kind_end(slot, Kind::Owed));
-            let page = world.first_rows(from, to, OWING_PAGE_RUNS);
-            for run in page.iter().filter_map(|(row, _)| rows::parse_run_row(row)) {
+        let mut budget = OWING_PAGE_RUNS;
+        while budget > 0
+            && let Some(&slot) = takeover.slots.last()
+        {
+            let from = rows::owed_after(slot, takeover.last.as_ref());
+            let page = world.first_rows(from, rows::kind_end(slot, Kind::Owed), budget);
+            for (row, owed) in &page {
+                let Some(run) = rows::parse_run_row(row) else { continue };
+                takeover.last = Some(run.clone());
+                if let Some(task) = OwedRow::decode(owed).ok().and_then(|owed| owed.only) {
+                    let told = takeover.told.entry(task.queue.clone()).or_default();
+                    *told += 1;
+                    if *told > TOLD_AT_ONCE_MAX {
+                        held_back.add_untold(now, run, &task);
+                        continue;
+                    }
+                }
                 // An earlier run of a chain may still owe a message.
                 self.take_over(now, &run.workflow, &run.run_id, world, proposer);
-                last = Some(run);
             }
-            // Whose task is offered and waits for a worker needs no actor.
-            self.drop_idle(now);
-            if page.len() < OWING_PAGE_RUNS {
-                return;
+            budget -= page.len();
+            if budget > 0 {
+                takeover.slots.pop();
+                takeover.last = None;
             }
         }
     }
@@ -384,6 +413,26 @@ impl Actors<Workflow> {
                 }
             }
         }
+    }
+}
+
+/// How far a new leader has looked for runs that owe something.
+#[derive(Debug, Default)]
+pub(super) struct Takeover {
+    /// Those that are left, the current one last.
+    slots: Vec<u16>,
+    last: Option<RunKey>,
+    /// How many tasks were found for each queue.
+    told: BTreeMap<String, usize>,
+}
+
+impl Takeover {
+    pub(super) fn of(slots: &[u16]) -> Takeover {
+        Takeover { slots: slots.iter().rev().copied().collect(), ..Takeover::default() }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.slots.is_empty()
     }
 }
 
@@ -430,8 +479,9 @@ fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<
             };
             let task = OfferedTask::Query { id: *id, sticky };
             let fairness = Fairness::default();
-            let deadline = (!sticky).then(|| query.deadline - LAST_CALL_BEFORE);
-            owed.push(Owed { task, queue, scheduled_time: query.offered, priority: 0, fairness, deadline });
+            let deadline = (!sticky).then(|| execution.world_time(query.deadline) - LAST_CALL_BEFORE);
+            let scheduled_time = execution.world_time(query.offered);
+            owed.push(Owed { task, queue, scheduled_time, priority: 0, fairness, deadline });
         }
     }
     // In the order of tasks, so that one is found among many.

@@ -38,7 +38,7 @@ use words::{
     start_request, sticky, text_of, unpause_request, word, worker_of,
 };
 
-use super::MemoryTables;
+use super::{MemoryTables, Written};
 use crate::{
     base::{key::WorkflowKey, limits::Limits, reject::Reject, time::Time, token::TaskToken},
     runs::{
@@ -48,7 +48,8 @@ use crate::{
         request::{ActivityRef, Namespaces, Request, TakeActivityTask, TakeQuery, TakeWorkflowTask},
     },
     schedule::ask::Ask,
-    shard::{Call, Input, Offer, OfferedTask, Output, Shard},
+    shard::{Call, Input, NoRoom, Offer, OfferedTask, Output, Shard},
+    subject::pending::Pending,
 };
 
 /// Tells a story and compares what came of it. `UPDATE_EXPECT=1` rewrites expectations.
@@ -101,6 +102,7 @@ pub struct Story {
     hold: bool,
     held: Vec<(u64, crate::subject::entry::Entry)>,
     told: String,
+    pending: Pending,
 }
 
 impl Story {
@@ -129,6 +131,7 @@ impl Story {
             hold: false,
             held: Vec::new(),
             told: String::new(),
+            pending: Pending::default(),
         };
         story.input(Input::Lead { term: 1, seed: 7 });
         story
@@ -186,6 +189,10 @@ impl Story {
             "answer-query" => self.answer_query(id, &words),
             "wait" => {
                 self.wait(duration(id));
+                Ok(Reply::Done)
+            }
+            "skip" => {
+                self.skip();
                 Ok(Reply::Done)
             }
             "new-leader" => {
@@ -317,9 +324,18 @@ impl Story {
         self.held.iter().map(|(_, entry)| entry)
     }
 
-    /// How many actors are in memory.
+    /// What the tables were given to write.
+    pub fn written(&self) -> Written {
+        self.tables.written
+    }
+
     pub fn actors(&self) -> usize {
         self.shard.actors()
+    }
+
+    /// How many tasks wait for queues that had no room for them.
+    pub fn held_back(&self) -> usize {
+        self.shard.held_back()
     }
 
     /// How often the tasks of a workflow were offered; of all, without a name.
@@ -338,6 +354,16 @@ impl Story {
         if let Some(offer) = self.offered(id, |_| true) {
             self.input(Input::OfferRefused { run: offer.run });
         }
+    }
+
+    /// A queue has no room for any of the tasks that it was offered, but for the first so many. Says how many those
+    /// were.
+    pub fn send_back_offers(&mut self, behind: usize) -> usize {
+        let refused: Vec<Offer> = self.offers[behind..].to_vec();
+        for Offer { run, queue, task, priority, scheduled_time: queued_at, .. } in refused {
+            self.input(Input::NoRoom(NoRoom { queue, lane: String::new(), run, task, priority, queued_at }));
+        }
+        self.offers.len()
     }
 
     fn input(&mut self, input: Input) {
@@ -411,6 +437,7 @@ impl Story {
     fn commit(&mut self, proposal: u64, entry: &crate::subject::entry::Entry) {
         self.log.push(entry.encode());
         self.tables.apply(entry).expect("a committed entry applies");
+        self.pending.apply(entry, &self.tables);
         self.shard.handle(self.now, Input::Committed { proposal }, &self.tables);
     }
 
@@ -434,6 +461,18 @@ impl Story {
         }
         self.now = end;
         self.run();
+    }
+
+    /// Skips the time in which nobody does anything, as the clock of a test server does.
+    fn skip(&mut self) {
+        match self.pending.next_due(self.now, &|_, _| false).filter(|_| !self.shard.is_busy()) {
+            Some(at) if at > self.now => {
+                self.say(&format!("skipped {:?}", at.since(self.now)));
+                self.wait(at.since(self.now));
+            }
+            Some(_) => self.say("not skipped: something is to be done"),
+            None => self.say("not skipped: nothing falls due, or somebody is asked"),
+        }
     }
 
     fn new_leader(&mut self) {

@@ -66,6 +66,8 @@ pub struct ApiLimits {
     pub standalone_nexus_operations: bool,
     /// `frontend.WorkflowPauseEnabled`
     pub workflow_pause: bool,
+    /// `frontend.WorkflowTimeSkippingEnabled`
+    pub time_skipping: bool,
 }
 
 impl Default for ApiLimits {
@@ -90,6 +92,7 @@ impl Default for ApiLimits {
             drainage_refresh: Duration::from_secs(3 * 60),
             standalone_nexus_operations: false,
             workflow_pause: false,
+            time_skipping: false,
         }
     }
 }
@@ -294,6 +297,7 @@ settings! {
     "matching.wv.VersionDrainageStatusRefreshInterval" => api.drainage_refresh: duration,
     "nexusoperation.enableStandalone" => api.standalone_nexus_operations: switch,
     "frontend.WorkflowPauseEnabled" => api.workflow_pause: switch,
+    "frontend.WorkflowTimeSkippingEnabled" => api.time_skipping: switch,
 }
 
 fn number(value: &Value) -> Result<f64, &'static str> {

@@ -32,6 +32,7 @@ use crate::base::bounds::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX};
 
 pub const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 pub const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
+pub const TEST_SERVICE: &str = "temporal.api.testservice.v1.TestService";
 
 /// How long a request's message may take to arrive.
 const MESSAGE_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -231,3 +232,4 @@ macro_rules! named_service {
 
 named_service!(WorkflowApi, WORKFLOW_SERVICE);
 named_service!(OperatorApi, OPERATOR_SERVICE);
+named_service!(TestApi, TEST_SERVICE);

@@ -24,13 +24,18 @@ use crate::api::route::Failure;
 use crate::api::{
     call::{Answer, Scope, encode},
     checks::validate,
-    methods::reset,
+    methods::{reset, time_skipping},
 };
 
-pub(crate) async fn start(scope: Scope, request: StartBatchOperationRequest) -> Answer {
+pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest) -> Answer {
     check(&request)?;
     check_targets(&request)?;
     check_operation(&request)?;
+    if let Some(Operation::UpdateWorkflowOptionsOperation(operation)) = &mut request.operation
+        && let Some(options) = &mut operation.workflow_execution_options
+    {
+        time_skipping::check(&scope, &mut options.time_skipping_config)?;
+    }
     if !request.visibility_query.is_empty() {
         // Whether it makes sense is seen when the batch is carried out.
         visibility::check_batch(&request.visibility_query)

@@ -423,6 +423,9 @@ async fn ask(
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
         let reply = backend.call(shard, (key.clone(), request.clone()).into(), deadline).await?;
+        if matches!(request, DeploymentRequest::SetCurrent(_) | DeploymentRequest::SetRamping(_)) {
+            backend.in_force(key).await;
+        }
         let answered = if let Reply::Deployment(reply) = reply { answer(reply) } else { None };
         answered.ok_or_else(|| workflow::unexpected(request.kind()).into())
     })

@@ -17,7 +17,9 @@ use everlog_engine::{
     },
 };
 use everlog_proto::api::{
-    common::v1::{Memo, SearchAttributes, WorkerVersionStamp, WorkflowExecution, WorkflowType},
+    common::v1::{
+        Memo, SearchAttributes, TimeSkippingInfo, WorkerVersionStamp, WorkflowExecution, WorkflowType,
+    },
     enums::v1::{EventType, PendingWorkflowTaskState, TaskQueueKind},
     taskqueue::v1::TaskQueue,
     workflow::v1::{
@@ -53,6 +55,7 @@ pub(crate) async fn describe(scope: Scope, request: DescribeWorkflowExecutionReq
 
 fn description(state: &StateReply, now: Time) -> DescribeWorkflowExecutionResponse {
     let execution = &state.execution;
+    let now = execution.own_time(now);
     let workflow_task = state.workflow_task();
     DescribeWorkflowExecutionResponse {
         execution_config: Some(config(execution)),
@@ -76,7 +79,7 @@ fn description(state: &StateReply, now: Time) -> DescribeWorkflowExecutionRespon
             .collect(),
         pending_children: execution.children.iter().map(|(id, child)| pending_child(*id, child)).collect(),
         pending_workflow_task: workflow_task.map(|task| pending_task(state, task)),
-        workflow_extended_info: Some(extended(execution)),
+        workflow_extended_info: Some(extended(execution, now)),
     }
 }
 
@@ -178,7 +181,7 @@ fn pending_task(state: &StateReply, task: &WorkflowTask) -> PendingWorkflowTaskI
     }
 }
 
-fn extended(execution: &Execution) -> WorkflowExecutionExtendedInfo {
+fn extended(execution: &Execution, now: Time) -> WorkflowExecutionExtendedInfo {
     // A start that came with a signal is found at the signal's place: both have one id.
     let with_signal = execution.requests.signal_ids.contains(&execution.origin.request_id);
     let started = RequestIdInfo {
@@ -204,8 +207,19 @@ fn extended(execution: &Execution) -> WorkflowExecutionExtendedInfo {
         reset_run_id: execution.reset_run_id().to_owned(),
         request_id_infos: attached.chain([(execution.origin.request_id.clone(), started)]).collect(),
         pause_info: execution.pauses.workflow.as_ref().map(pause_info),
-        ..WorkflowExecutionExtendedInfo::default()
+        time_skipping_info: time_skipping_info(execution, now),
     }
+}
+
+/// None if the run never had to do with it.
+fn time_skipping_info(execution: &Execution, now: Time) -> Option<TimeSkippingInfo> {
+    let skipping = &execution.skipping;
+    let is_used = skipping.config.is_some() || !skipping.skipped.is_zero();
+    is_used.then(|| TimeSkippingInfo {
+        current_time: Some(now.proto()),
+        effective_config: skipping.config.as_ref().map(|config| config.0.clone()),
+        ..TimeSkippingInfo::default()
+    })
 }
 
 fn pause_info(pause: &Pause) -> WorkflowExecutionPauseInfo {

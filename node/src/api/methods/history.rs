@@ -18,7 +18,7 @@ use everlog_engine::{
         decide::workflow_task::unwritten_events,
         execution::Execution,
         reply::{Reply, StateReply},
-        request::Request,
+        request::{Request, Until},
     },
 };
 use everlog_proto::api::{
@@ -104,6 +104,9 @@ pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRe
         waits: request.wait_new_event,
     };
     let close_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
+    // A test server may skip the time until then.
+    let time = scope.call.shared.backend.time_skipping().filter(|_| close_only && read.waits);
+    let _awaited = time.map(|time| time.await_result());
     to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
         if close_only { read.close_event(shard).await } else { read.events(shard).await }
     })
@@ -152,7 +155,7 @@ impl Read<'_> {
     /// reader waits, nothing yet.
     async fn close_event(&self, shard: u64) -> Result<Bytes, Failure> {
         let state = match self.waits {
-            true => self.watch(shard, i64::MAX, true).await?,
+            true => self.watch(shard, Until::Rests).await?,
             false => self.state(shard).await?,
         };
         let execution = &state.execution;
@@ -176,7 +179,7 @@ impl Read<'_> {
         let mut state = self.state(shard).await?;
         let at_end = |state: &StateReply| from > state.execution.history_length();
         if self.waits && at_end(&state) && goes_on(&state.execution) {
-            state = self.watch(shard, from - 1, false).await?;
+            state = self.watch(shard, Until::Events(from - 1)).await?;
         }
         let execution = &state.execution;
         let follows = self.waits && goes_on(execution);
@@ -248,16 +251,14 @@ impl Read<'_> {
         }
     }
 
-    /// The state as soon as it has more events than `seen`, or at the end of the long poll.
-    async fn watch(&self, shard: u64, seen: i64, until_closed: bool) -> Result<StateReply, Failure> {
+    /// The state as soon as there is what the reader waits for, or at the end of the long poll.
+    async fn watch(&self, shard: u64, until: Until) -> Result<StateReply, Failure> {
         let longest = self.scope.call.shared.api(&self.scope.namespace.name).history_poll_timeout;
         let remaining = self.scope.call.remaining().unwrap_or(longest + ANSWERED_BEFORE);
         let timeout = remaining.saturating_sub(ANSWERED_BEFORE).min(longest);
         let watch = Request::Watch {
             run_id: self.run_id.clone(),
-            seen,
-            until_closed,
-            until_paused: true,
+            until,
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         };
         match ask_within(self.scope, shard, self.key, watch, longest + ANSWERED_BEFORE).await? {

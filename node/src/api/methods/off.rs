@@ -6,7 +6,7 @@ use everlog_proto::api::{
     workflowservice::v1::{
         CreateWorkflowRuleRequest, DeleteWorkflowRuleRequest, DescribeWorkflowRuleRequest,
         FetchWorkerConfigRequest, ListArchivedWorkflowExecutionsRequest, ListWorkflowRulesRequest,
-        PollWorkflowExecutionTimeSkippingRequest, TriggerWorkflowRuleRequest, UpdateWorkerConfigRequest,
+        TriggerWorkflowRuleRequest, UpdateWorkerConfigRequest,
     },
 };
 use tonic::Status;
@@ -38,10 +38,6 @@ pub(crate) async fn list_rules(_: Scope, _: ListWorkflowRulesRequest) -> Answer 
 
 pub(crate) async fn trigger_rule(_: Scope, _: TriggerWorkflowRuleRequest) -> Answer {
     rules("TriggerWorkflowRule")
-}
-
-pub(crate) async fn time_skipping(_: Scope, _: PollWorkflowExecutionTimeSkippingRequest) -> Answer {
-    Err(Status::unimplemented("The Time-Skipping feature is not enabled for namespace."))
 }
 
 pub(crate) async fn fetch_worker_config(_: Scope, _: FetchWorkerConfigRequest) -> Answer {

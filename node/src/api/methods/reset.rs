@@ -19,18 +19,25 @@ use crate::api::{
     call::{Answer, Scope, encode},
     checks::validate,
     methods::{
-        versioning,
+        time_skipping, versioning,
         workflow::{ask, unexpected},
     },
 };
 
-pub(crate) async fn reset(scope: Scope, request: ResetWorkflowExecutionRequest) -> Answer {
+pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionRequest) -> Answer {
     if request.request_id.is_empty() {
         return Err(Status::invalid_argument("RequestId is not set on request."));
     }
     validate::request_id(&request.request_id, &scope.limits)?;
     let execution = validate::execution(request.workflow_execution.as_ref())?.clone();
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
+    for operation in &mut request.post_reset_operations {
+        if let Some(Variant::UpdateWorkflowOptions(update)) = &mut operation.variant
+            && let Some(options) = &mut update.workflow_execution_options
+        {
+            time_skipping::check(&scope, &mut options.time_skipping_config)?;
+        }
+    }
     let given = overrides_behind(&request);
     let asked = Request::Reset { request: Box::new(request), to: None };
     let (scope, key, asked, given, run_id) = (&scope, &key, &asked, &given, &execution.run_id);
@@ -74,7 +81,10 @@ async fn run_of(scope: &Scope, shard: u64, key: &WorkflowKey, run_id: &str) -> R
     }
 }
 
-pub(crate) async fn update_options(scope: Scope, request: UpdateWorkflowExecutionOptionsRequest) -> Answer {
+pub(crate) async fn update_options(
+    scope: Scope,
+    mut request: UpdateWorkflowExecutionOptionsRequest,
+) -> Answer {
     let execution = request.workflow_execution.clone().unwrap_or_default();
     if execution.workflow_id.is_empty() {
         return Err(Status::invalid_argument("WorkflowId is not set on request."));
@@ -82,24 +92,23 @@ pub(crate) async fn update_options(scope: Scope, request: UpdateWorkflowExecutio
     if !execution.run_id.is_empty() && Uuid::parse_str(&execution.run_id).is_err() {
         return Err(Status::invalid_argument("RunId is not valid UUID."));
     }
-    let Some(options) = &request.workflow_execution_options else {
+    let Some(options) = &mut request.workflow_execution_options else {
         return Err(Status::invalid_argument("WorkflowExecutionOptions is required"));
     };
     let Some(mask) = &request.update_mask else {
         return Err(Status::invalid_argument("UpdateMask is required"));
     };
     check_mask(&mask.paths)?;
-    if options.time_skipping_config.is_some() {
-        let message = "The Time-Skipping feature is not enabled for namespace.";
-        return Err(Status::unimplemented(message));
-    }
+    time_skipping::check(&scope, &mut options.time_skipping_config)?;
     let given = options.versioning_override.clone();
     if !versioning::pins_where_it_is(given.as_ref()) {
         versioning::check_form(given.as_ref())?;
     }
     validate::priority(options.priority.as_ref())?;
-    // A second time the options are the same, and nothing is written; but for an override in its older form.
-    let repeat = if given == newest_form(given.as_ref()) { Repeat::Safe } else { Repeat::Unsafe };
+    // A second time the options are the same, and nothing is written; but for an override in its older form, and
+    // for a fast-forward, which begins anew.
+    let is_same = given == newest_form(given.as_ref()) && options.time_skipping_config.is_none();
+    let repeat = if is_same { Repeat::Safe } else { Repeat::Unsafe };
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let asked = Request::UpdateOptions(Box::new(request));
     let (scope, key, asked, given, run_id) = (&scope, &key, &asked, &given, &execution.run_id);
@@ -128,7 +137,10 @@ const FIELDS: [(&str, &[&str]); 3] = [
         &["pinned", "auto_upgrade", "one_time", "behavior", "deployment", "pinned_version"],
     ),
     ("priority", &["priority_key", "fairness_key", "fairness_weight"]),
-    ("time_skipping_config", &["enabled", "fast_forward", "disable_propagation"]),
+    (
+        "time_skipping_config",
+        &["enabled", "fast_forward_config", "disable_propagation", "max_session_skip_count"],
+    ),
 ];
 
 pub(crate) fn check_mask(paths: &[String]) -> Result<(), Status> {

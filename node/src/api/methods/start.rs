@@ -22,7 +22,7 @@ use crate::api::route::{Repeat, to_home};
 use crate::api::{
     call::{Answer, Scope, encode},
     checks::{search_attributes, validate},
-    methods::{callbacks, events, versioning, workflow},
+    methods::{callbacks, events, time_skipping, versioning, workflow},
 };
 
 pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionRequest) -> Answer {
@@ -133,7 +133,8 @@ pub(crate) fn prepare_start(
     validate::blob(request.input.as_ref(), limits)?;
     validate::memo(&mut request.memo, limits)?;
     let queue = request.task_queue.as_ref().map_or("", |queue| &queue.name);
-    versioning::check_override(scope, request.versioning_override.as_ref(), queue)
+    versioning::check_override(scope, request.versioning_override.as_ref(), queue)?;
+    time_skipping::check(scope, &mut request.time_skipping_config)
 }
 
 fn prepare_signal_with_start(
@@ -181,7 +182,8 @@ fn prepare_signal_with_start(
     validate::blob(request.input.as_ref(), limits)?;
     validate::memo(&mut request.memo, limits)?;
     let queue = request.task_queue.as_ref().map_or("", |queue| &queue.name);
-    versioning::check_override(scope, request.versioning_override.as_ref(), queue)
+    versioning::check_override(scope, request.versioning_override.as_ref(), queue)?;
+    time_skipping::check(scope, &mut request.time_skipping_config)
 }
 
 /// The deprecated reuse policy brings its own conflict policy, so that one stays open then.

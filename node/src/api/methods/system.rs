@@ -8,6 +8,8 @@ use everlog_proto::api::{
     },
 };
 
+use tonic::Status;
+
 use crate::api::{
     call::{Answer, Call, encode},
     grpc::version::{self, SERVER_VERSION},
@@ -16,8 +18,14 @@ use crate::api::{
 /// How the stores are called, where the real server names a database.
 const STORE: &str = "everlog";
 
-pub(crate) async fn system_info(_: Call, _: GetSystemInfoRequest) -> Answer {
-    Ok(encode(&GetSystemInfoResponse {
+pub(crate) async fn system_info(call: Call, _: GetSystemInfoRequest) -> Answer {
+    // Clients ask this first. One that has started the server itself uses its namespace in the next moment.
+    call.shared.backend.has_begun().map_err(Status::unavailable)?;
+    Ok(encode(&info()))
+}
+
+pub(crate) fn info() -> GetSystemInfoResponse {
+    GetSystemInfoResponse {
         server_version: SERVER_VERSION.to_owned(),
         capabilities: Some(Capabilities {
             signal_and_query_header: true,
@@ -33,7 +41,7 @@ pub(crate) async fn system_info(_: Call, _: GetSystemInfoRequest) -> Answer {
             nexus: true,
             ..Capabilities::default()
         }),
-    }))
+    }
 }
 
 pub(crate) async fn cluster_info(call: Call, _: GetClusterInfoRequest) -> Answer {

@@ -68,6 +68,9 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
     let stage = request.wait_policy.as_ref().map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let (scope, key, run_id, update_id) = (&scope, &key, &execution.run_id, &reference.update_id);
+    // A test server may skip the time until then.
+    let time = scope.call.shared.backend.time_skipping().filter(|_| stage == Stage::Completed);
+    let _awaited = time.map(|time| time.await_result());
     to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
         let patience = Patience::of(scope);
         let asked = Request::PollUpdate {

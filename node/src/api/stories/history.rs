@@ -1,6 +1,9 @@
 //! Histories page by page, as they grow, and backwards.
 
-use everlog_engine::runs::{reply::Reply, request::Request};
+use everlog_engine::runs::{
+    reply::Reply,
+    request::{Request, Until},
+};
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
     enums::v1::{HistoryEventFilterType, WorkflowExecutionStatus},
@@ -97,9 +100,7 @@ async fn a_token_is_bound_to_its_run() {
 #[tokio::test]
 async fn a_follower_waits_for_the_next_event() {
     let server = fake(|request| match request {
-        Request::Watch { seen: 7, until_closed: false, .. } => {
-            state(run(7, WorkflowExecutionStatus::Running))
-        }
+        Request::Watch { until: Until::Events(7), .. } => state(run(7, WorkflowExecutionStatus::Running)),
         Request::Read { .. } => state(run(7, WorkflowExecutionStatus::Running)),
         other => panic!("{other:?}"),
     })
@@ -137,7 +138,7 @@ async fn a_long_poll_ends_before_its_caller_gives_up() {
         let (events, token) = read(&server, &request).await;
         assert!(events.is_empty() && !token.is_empty());
         let asked = server.fake.asked.lock().unwrap();
-        let Request::Watch { until_closed: true, timeout_ms, .. } = &asked[0] else { panic!("{asked:?}") };
+        let Request::Watch { until: Until::Rests, timeout_ms, .. } = &asked[0] else { panic!("{asked:?}") };
         assert!(timeout_ms.abs_diff(expected) < 100, "{timeout}: {timeout_ms}");
     }
 }

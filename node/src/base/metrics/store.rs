@@ -14,10 +14,15 @@ pub fn report(metrics: &Metrics, store: Arc<Store>) {
     let log_bytes = gauge(metrics, "raft_log_bytes", "Bytes written to the log");
     let log_segments = gauge(metrics, "raft_log_segments", "Segments of the log on disk");
     let overlay_bytes =
-        gauge(metrics, "store_overlay_bytes", "Bytes of rows that no checkpoint has moved yet");
+        gauge(metrics, "store_overlay_bytes", "Bytes of rows that no checkpoint has written yet");
     let checkpoints = gauge(metrics, "store_checkpoints", "Checkpoints made");
     let checkpoints_failed = gauge(metrics, "store_checkpoints_failed", "Checkpoints that failed");
-    let checkpoint_bytes = gauge(metrics, "store_checkpoint_bytes", "Bytes of rows moved by checkpoints");
+    let checkpoint_rows = gauge(metrics, "store_checkpoint_rows", "Rows written by checkpoints");
+    let checkpoint_bytes = gauge(metrics, "store_checkpoint_bytes", "Bytes written by checkpoints");
+    let merged_bytes = gauge(metrics, "store_merged_bytes", "Bytes written by compaction");
+    let settled_rows = gauge(metrics, "store_settled_rows", "Rows that came to rest in sled");
+    let sorted_tables = gauge(metrics, "store_sorted_tables", "Sorted tables on disk");
+    let sorted_bytes = gauge(metrics, "store_sorted_bytes", "Bytes of the sorted tables");
     metrics.on_scrape(move || {
         let now = store.metrics();
         trouble.set(i64::from(store.trouble().is_some()));
@@ -27,7 +32,12 @@ pub fn report(metrics: &Metrics, store: Arc<Store>) {
         overlay_bytes.set(now.overlay_bytes as i64);
         checkpoints.set(now.checkpoints as i64);
         checkpoints_failed.set(now.checkpoints_failed as i64);
+        checkpoint_rows.set(now.checkpoint_rows as i64);
         checkpoint_bytes.set(now.checkpoint_bytes as i64);
+        merged_bytes.set(now.merged_bytes as i64);
+        settled_rows.set(now.settled_rows as i64);
+        sorted_tables.set(now.sorted_tables as i64);
+        sorted_bytes.set(now.sorted_bytes as i64);
     });
 }
 

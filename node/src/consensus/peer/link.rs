@@ -350,7 +350,9 @@ impl Task {
                     if silent_since.is_some_and(|since| since.elapsed() > SILENCE_MAX) {
                         return End::Lost("the node answers nothing".to_owned());
                     }
-                    if silent_since.is_none() && heard.elapsed() > PROBE_AFTER && let Some(room) = room.take() {
+                    // Among entries a probe would wait behind large frames, and a slow network would seem dead.
+                    let may_probe = self.control.is_none() && silent_since.is_none();
+                    if may_probe && heard.elapsed() > PROBE_AFTER && let Some(room) = room.take() {
                         let probe = RaftMessage { id: next_id, group: 0, body: Some(Body::Probe(true)) };
                         next_id += 1;
                         room.send(LinkFrame { messages: vec![probe] });

@@ -19,10 +19,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Keeps the groups in step with the node's fitness, for ever.
 pub async fn give_way(groups: Groups, peers: Peers, fitness: Fitness) {
+    let mut is_one_away = false;
     loop {
         let grade = fitness.grade();
+        // With a member away, this node's log may be the only one that can win. It wins, and hands over.
+        let may_stand = grade == Grade::Fit || (grade == Grade::Unfit && is_one_away);
         // Those that are still silent are looked at again, or they would stay so as leaders of a later term.
-        let silent = groups.iter().filter(|group| !group.may_lead(grade == Grade::Fit)).count();
+        let silent = groups.iter().filter(|group| !group.may_lead(may_stand)).count();
         if grade == Grade::Unable {
             let others = others(&groups, &peers).await;
             futures::future::join_all(groups.iter().map(|group| leave(group, &others))).await;
@@ -30,6 +33,8 @@ pub async fn give_way(groups: Groups, peers: Peers, fitness: Fitness) {
         if grade == Grade::Unfit {
             super::hand_over(&groups, &peers).await;
         }
+        is_one_away =
+            grade == Grade::Unfit && others(&groups, &peers).await.len() + 1 < groups.members().len();
         let is_settled = grade == Grade::Fit && silent == 0;
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY), if !is_settled => {}

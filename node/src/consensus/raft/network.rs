@@ -22,7 +22,7 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 
-use super::{C, bounded, snapshot, wire};
+use super::{C, bounded, pipeline, snapshot, wire};
 use crate::consensus::peer::{Lane, LinkError, Peers};
 
 /// Requests with entries on their way to one follower of one group.
@@ -30,6 +30,8 @@ const PIPELINE_DEPTH: usize = 32;
 /// A follower's answer to entries may take so many times what the library allows for a heartbeat: with
 /// the default heartbeat, 1.5 seconds.
 const APPEND_PATIENCE: u32 = 10;
+/// How long a follower may not know that what it has is committed. Nobody waits for that: it serves no reads.
+const COMMIT_PATIENCE: Duration = Duration::from_millis(25);
 /// Entries that are sent and written more slowly than this do not arrive in time.
 const APPEND_BYTES_PER_SECOND_MIN: usize = 4 << 20;
 /// Pauses after a node could not be reached, growing from the first to the last.
@@ -154,8 +156,10 @@ impl RaftNetworkV2<C> for Connection {
         // A heartbeat is a request without entries that comes alone. Where entries have been sent, all that
         // follows stays behind them.
         let mut lane = Lane::Control;
-        let answers = input
-            .map(move |request| {
+        // Every node reads the settings of the cluster in its own tables.
+        let patience = if self.group == 0 { Duration::ZERO } else { COMMIT_PATIENCE };
+        let answers = pipeline::requests(input, patience)
+            .map(move |(request, outdated)| {
                 if !request.entries.is_empty() {
                     lane = Lane::Entries;
                 }
@@ -164,9 +168,16 @@ impl RaftNetworkV2<C> for Connection {
                 let bytes: usize = request.entries.iter().map(bounded::weigh).sum();
                 let timeout = least + Duration::from_secs(1) * (bytes / APPEND_BYTES_PER_SECOND_MIN) as u32;
                 let answer = connection.append(lane, request, timeout);
-                async move { Ok(answer.await?.into_stream_result(first, last)) }
+                async move { Ok((answer.await?.into_stream_result(first, last), outdated)) }
             })
-            .buffered(PIPELINE_DEPTH);
+            .buffered(PIPELINE_DEPTH)
+            .filter_map(|answer| {
+                futures::future::ready(match answer {
+                    Ok((Ok(_), outdated)) if outdated.get() => None,
+                    Ok((result, _)) => Some(Ok(result)),
+                    Err(error) => Some(Err(error)),
+                })
+            });
         let answers: BoxStream<'s, _> = Box::pin(answers);
         Box::pin(futures::future::ready(Ok(answers)))
     }

@@ -9,13 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use everlog_proto::cluster as proto;
 use everlog_raft_store::SnapshotData;
+use futures::Stream;
 use openraft::RPCTypes;
 use openraft::errors::{NetworkError, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::inbox::RECOVERING;
@@ -24,10 +24,13 @@ use super::recovery::Trust;
 use super::{C, Groups, wire};
 use crate::consensus::peer::Peers;
 
-/// A whole transfer and its installation may take so long.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(600);
+/// A whole transfer and its installation may take so long. Large shards need the time; the connection notices a
+/// dead node within seconds.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// A sender may be silent for so long before its transfer is given up.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A sender that has no piece yet says so at this interval.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
 /// Pieces that are read ahead of the network, or received ahead of the disk.
 const PIECES_AHEAD: usize = 4;
 
@@ -49,7 +52,7 @@ pub(super) async fn send(
     let (queue, outbound) = mpsc::channel(PIECES_AHEAD);
     let reading = tokio::task::spawn_blocking(move || read(group, header, pieces, &queue));
     let mut client = peers.snapshot_client(target).map_err(|error| gone(error.to_string()))?;
-    let mut request = Request::new(ReceiverStream::new(outbound));
+    let mut request = Request::new(kept_alive(outbound));
     peers.address(&mut request, target).map_err(|status| gone(status.message().to_owned()))?;
     let timeout = option.soft_ttl();
     let reply = tokio::time::timeout(timeout, client.snapshot(request)).await;
@@ -77,6 +80,19 @@ pub(super) async fn send(
             timeout,
         })),
     }
+}
+
+/// The pieces, and empty ones in their pauses: the first comes only when all rows are written to a file.
+fn kept_alive(
+    pieces: mpsc::Receiver<proto::SnapshotChunk>,
+) -> impl Stream<Item = proto::SnapshotChunk> + Send {
+    futures::stream::unfold(pieces, |mut pieces| async move {
+        let piece = match tokio::time::timeout(KEEP_ALIVE_EVERY, pieces.recv()).await {
+            Ok(piece) => piece?,
+            Err(_) => proto::SnapshotChunk::default(),
+        };
+        Some((piece, pieces))
+    })
 }
 
 /// Puts the header and then the pieces into the queue, until nobody takes them any more.
@@ -152,4 +168,30 @@ async fn next(pieces: &mut Streaming<proto::SnapshotChunk>) -> Result<Option<pro
     tokio::time::timeout(PIECE_TIMEOUT, pieces.message())
         .await
         .map_err(|_| Status::deadline_exceeded("the sender of the snapshot is silent"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_that_writes_for_long_is_not_silent() {
+        let (queue, pieces) = mpsc::channel(1);
+        tokio::spawn(async move {
+            tokio::time::sleep(10 * PIECE_TIMEOUT).await;
+            queue
+                .send(proto::SnapshotChunk { data: "rows".into(), ..Default::default() })
+                .await
+                .expect("open");
+        });
+        let (mut sent, mut file) = (Box::pin(kept_alive(pieces)), Vec::new());
+        while let Some(piece) =
+            tokio::time::timeout(PIECE_TIMEOUT, sent.next()).await.expect("a sign of life")
+        {
+            file.extend(piece.data);
+        }
+        assert_eq!(file, b"rows");
+    }
 }

@@ -107,6 +107,10 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                 router.offer_refused(&run);
                 NodeReply::Done
             }
+            NodeMessage::NoRoom(refusal) => {
+                router.no_room(refusal);
+                NodeReply::Done
+            }
             NodeMessage::ShutDownWorker { queue, worker_instance_key } => {
                 if let Some(queues) = router.queues() {
                     queues.shut_down_worker(queue.key(), worker_instance_key);
@@ -145,6 +149,12 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
             },
             NodeMessage::Deployment { key, request } => {
                 match deployments::tell_here(router, key, request).await {
+                    Ok(()) => NodeReply::Done,
+                    Err(reject) => NodeReply::Reject(reject),
+                }
+            }
+            NodeMessage::Follow { key, revision } => {
+                match deployments::follow_here(router, &key, revision).await {
                     Ok(()) => NodeReply::Done,
                     Err(reject) => NodeReply::Reject(reject),
                 }

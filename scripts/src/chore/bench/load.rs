@@ -1,4 +1,4 @@
-//! The load generators: built once from sources outside this repository, run once a measurement.
+//! The load generators: built once, run once a measurement. All but `tests/load` lie outside this repository.
 
 use std::{
     fs,
@@ -13,11 +13,14 @@ use super::{run_limit, scenario::Scenario, subject::Subject};
 use crate::{
     process::{stream, watch},
     tools::BUILD_LIMIT,
-    workspace::cache_dir,
+    workspace::{Workspace, cache_dir},
 };
 
 const CRATES: &[&str] = &["temporal-load", "restate-load"];
 const IDLE_CONCURRENCY: &str = "64";
+const GROWTH_CONCURRENCY: &str = "64";
+/// Whoever starts fewer workflows a second is given up.
+const GROWTH_STARTS_MIN: f64 = 50.0;
 /// Long enough for a checkpoint of ours, which comes once a minute, to move what is in memory to the disk.
 const IDLE_SETTLE_SECONDS: &str = "75";
 /// How long the idle server's processor time is read.
@@ -44,16 +47,21 @@ pub struct Figures {
     pub idle_cores: Option<f64>,
 }
 
-/// Builds both in the cache, from a copy: their own folder may be read-only, and cargo writes a lock file.
-pub fn build(sources: &Path) -> Result<Load> {
+/// Builds them in the cache, all alike. Those from outside are copied: their own folder may be read-only, and cargo
+/// writes a lock file.
+pub fn build(workspace: &Workspace, sources: &Path) -> Result<Load> {
     let home = cache_dir()?.join("bench");
+    let mut folders = vec![workspace.path("tests/load")];
     for name in CRATES {
         let copy = home.join("sources").join(name);
         copy_changed(&sources.join(name), &copy)?;
+        folders.push(copy);
+    }
+    for folder in folders {
         let status = stream(
             Command::new("cargo")
                 .args(["build", "--release", "--manifest-path"])
-                .arg(copy.join("Cargo.toml"))
+                .arg(folder.join("Cargo.toml"))
                 .arg("--target-dir")
                 .arg(home.join("target"))
                 .env_remove("CARGO_BUILD_BUILD_DIR")
@@ -63,7 +71,7 @@ pub fn build(sources: &Path) -> Result<Load> {
             BUILD_LIMIT,
             |_| {},
         )?;
-        ensure!(status.success(), "{name} does not build");
+        ensure!(status.success(), "{} does not build", folder.display());
     }
     Ok(Load { binaries: home.join("target/release") })
 }
@@ -86,6 +94,23 @@ impl Load {
         figures(&mut command, IDLE_LIMIT_SECONDS, 0.0)
     }
 
+    /// Starts so many workflows that nobody works on.
+    pub fn grow(&self, subject: &Subject, workflows: u64) -> Result<Figures> {
+        self.official(subject, workflows, &["--scenario", "start", "--concurrency", GROWTH_CONCURRENCY])
+    }
+
+    /// Runs so many workflows on our own crate.
+    pub fn ours(&self, subject: &Subject, workflows: u64, arguments: &[&str]) -> Result<Figures> {
+        let mut command = Command::new(self.binaries.join("everlog-load"));
+        command.args(["--address", &subject.addresses.join(",")]);
+        counted(command, workflows, arguments)
+    }
+
+    /// The same on the subject's official SDK.
+    pub fn official(&self, subject: &Subject, workflows: u64, arguments: &[&str]) -> Result<Figures> {
+        counted(self.command(subject), workflows, arguments)
+    }
+
     fn command(&self, subject: &Subject) -> Command {
         let pids: Vec<String> = subject.pids.iter().map(u32::to_string).collect();
         let mut command = Command::new(self.binaries.join(subject.kind.load()));
@@ -93,6 +118,11 @@ impl Load {
         command.args(["--label", &subject.kind.name()]).args(&subject.load_arguments);
         command
     }
+}
+
+fn counted(mut command: Command, workflows: u64, arguments: &[&str]) -> Result<Figures> {
+    command.args(arguments).args(["--workflows", &workflows.to_string()]);
+    figures(&mut command, workflows as f64 / GROWTH_STARTS_MIN, 0.0)
 }
 
 /// Runs the load; its last line that is JSON is the result.

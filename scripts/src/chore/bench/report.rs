@@ -47,6 +47,24 @@ const IDLE_BYTES_MAX: f64 = 1024.0;
 /// And all of them together of a processor: what an empty node takes.
 const IDLE_CORES_MAX: f64 = 0.05;
 
+/// Markdown that is printed as it grows.
+#[derive(Debug, Default)]
+pub struct Page(pub String);
+
+impl Page {
+    pub fn line(&mut self, line: &str) {
+        println!("    {line}");
+        self.0.extend([line, "\n"]);
+    }
+
+    /// Begins a table of figures.
+    pub fn table(&mut self, columns: &[&str]) {
+        self.line("");
+        self.line(&format!("| {} |", columns.join(" | ")));
+        self.line(&format!("|{}", " ---: |".repeat(columns.len())));
+    }
+}
+
 /// One run, as it is printed when it ends.
 pub fn line(name: &str, figures: &Figures) -> String {
     format!(

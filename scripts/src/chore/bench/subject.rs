@@ -117,6 +117,7 @@ fn start_everlog(program: &Path, nodes: u16, port: u16, data: &Path) -> Result<S
         .iter()
         .filter(|(key, _)| LIFTED_OURS.contains(key))
         .map(|(key, value)| format!("--dynamic-config-value={key}={value}"))
+        .chain(["--dynamic-config-value=system.namespaceMinRetentionLocal=1s".to_owned()])
         .collect();
     let server = server::start(program, nodes, port, data, &lifted)?;
     Ok(Subject {
@@ -217,6 +218,20 @@ fn wait_open(port: u16) -> Result<()> {
         thread::sleep(Duration::from_millis(100));
     }
     Ok(())
+}
+
+impl Subject {
+    /// Kills a single node of ours and starts it on the same data. Says how long it took until it was ready.
+    pub fn kill_and_restart(&mut self, data: &Path) -> Result<Duration> {
+        let mut process = self.processes.pop().context("no process")?;
+        let program = fs::read_link(format!("/proc/{}/exe", process.id()))?;
+        let port = self.addresses[0].rsplit(':').next().unwrap_or_default().parse()?;
+        let began = Instant::now();
+        process.kill()?;
+        process.wait()?;
+        *self = start_everlog(&program, 1, port, data)?;
+        Ok(began.elapsed() - SETTLE)
+    }
 }
 
 impl Drop for Subject {

@@ -12,6 +12,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-engine", &["everlog-proto"]),
     ("everlog-client-macros", &[]),
     ("everlog-client", &["everlog-client-macros", "everlog-proto"]),
+    // It has a node inside the process of a test.
+    ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-node"]),
     // It starts nodes and asks them, and knows nothing of their code.
     ("everlog-demo", &["everlog-client", "everlog-proto"]),
     ("everlog-node", &["everlog-demo", "everlog-engine", "everlog-proto", "everlog-raft-store"]),
@@ -19,23 +21,26 @@ const EDGES: &[(&str, &[&str])] = &[
     // A test may know the engine, or only what a stranger sees.
     ("everlog-sim", &["everlog-engine", "everlog-proto"]),
     ("everlog-cluster-tests", &["everlog-proto"]),
+    ("everlog-cross-replay", &["everlog-client"]),
+    ("everlog-load", &["everlog-client"]),
     ("everlog-power-cut", &["everlog-raft-store"]),
 ];
 
 /// The one program with unsafe code, which the lints of the workspace forbid: it stands in for the C library.
 const WITH_OWN_LINTS: &str = "raft-store/power-cut/Cargo.toml";
 
-const INHERITED: &[&str] = &[
-    "version.workspace = true",
-    "edition.workspace = true",
-    "license.workspace = true",
-    "publish.workspace = true",
-];
+const INHERITED: &[&str] =
+    &["version.workspace = true", "edition.workspace = true", "license.workspace = true"];
+
+/// What programs of others depend on. Nothing else is to be published.
+const PACKAGED: &[&str] = &["proto/Cargo.toml", "client/Cargo.toml", "client/macros/Cargo.toml"];
 
 pub fn manifests(texts: &[Text]) -> Findings {
     let mut findings = Findings::new();
     for text in members(texts) {
-        for line in INHERITED.iter().filter(|line| !text.content.contains(**line)) {
+        let publish =
+            if PACKAGED.contains(&&*text.path) { "publish = true" } else { "publish.workspace = true" };
+        for line in INHERITED.iter().chain([&publish]).filter(|line| !text.content.contains(**line)) {
             findings.push(format!("{}: misses `{line}`", text.path));
         }
         if text.path != WITH_OWN_LINTS
@@ -105,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_crate_without_the_lints_is_found() {
-        let without = INHERITED.join("\n");
+        let without = format!("{}\npublish.workspace = true", INHERITED.join("\n"));
         assert_eq!(manifests(&manifest(&without)).len(), 1);
         assert!(manifests(&manifest(&format!("{without}\n[lints]\nworkspace = true\n"))).is_empty());
     }

@@ -114,6 +114,23 @@ pub fn long_files(texts: &[Text]) -> Findings {
         .collect()
 }
 
+/// The lines since the item before have an example, or hide the function.
+pub fn examples(texts: &[Text]) -> Findings {
+    let mut findings = Findings::new();
+    for text in texts.iter().filter(|text| text.path.starts_with("client/src/")) {
+        let mut is_covered = false;
+        for (at, line) in text.content.lines().map(str::trim).enumerate() {
+            let covers =
+                ["/// ```", "#[doc = example!(", "#[doc(hidden)]"].iter().any(|it| line.starts_with(it));
+            is_covered = covers || (is_covered && !line.is_empty());
+            if !is_covered && (line.starts_with("pub fn ") || line.starts_with("pub async fn ")) {
+                findings.push(format!("{}:{}: has no example", text.path, at + 1));
+            }
+        }
+    }
+    findings
+}
+
 /// A Rust source of our own opens with `//!`, unless it is so short that it says all by itself.
 pub fn module_docs(texts: &[Text]) -> Findings {
     texts

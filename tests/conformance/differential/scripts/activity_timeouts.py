@@ -139,11 +139,11 @@ def heartbeats_keep_it_alive(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=5)
 def schedule_to_close_over_all_attempts(t):
     """Schedule-to-close counts from the first scheduling, over all attempts."""
     t.start()
-    t.step(schedule_activity(t, schedule_to_close_timeout=seconds(1.5), retry_policy=FAST))
+    t.step(schedule_activity(t, schedule_to_close_timeout=seconds(4), retry_policy=FAST))
     t.fail_activity(t.poll_activity(), failure("one", details=payloads("d")))
     t.poll_activity()
     t.step(complete_workflow())

@@ -69,7 +69,7 @@ pub fn must_be_durable_before_dispatch(activity: &Activity) -> bool {
 
 /// Owes another attempt after this failure, or says why there is none.
 fn retry(turn: &mut Turn<'_>, scheduled_event_id: i64, failure: Option<&Failure>) -> Result<(), RetryState> {
-    let now = turn.stamp.now;
+    let now = turn.now();
     let Some(activity) = turn.execution.activities.get(&scheduled_event_id) else {
         return Err(RetryState::InternalServerError);
     };

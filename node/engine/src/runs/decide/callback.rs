@@ -13,7 +13,7 @@ pub fn told(turn: &mut Turn<'_>, index: u32, made: i32, outcome: &Outcome) {
     if callback.settled.is_some() || callback.attempts.made != made {
         return;
     }
-    let at = turn.stamp.now;
+    let at = turn.now();
     let record = match outcome {
         Outcome::Error { failure, retryable } => Record::CallbackTried {
             index,

@@ -40,7 +40,7 @@ pub fn request_cancel_from(
             external_initiated_event_id: initiated_event_id,
         },
     );
-    turn.full_event(turn.stamp.now, attributes, None, request.links.clone());
+    turn.full_event(turn.now(), attributes, None, request.links.clone());
     // A run that still waits for its first task need not wait to learn that it should stop.
     workflow_task::schedule_even_backing_off(turn);
     Ok(Some(Reply::Done))

@@ -28,7 +28,7 @@ use crate::{
     runs::{
         decide::{
             BadCommand, activity, attributes, command, command::Task, external::target, retry, start,
-            workflow_task,
+            time_skipping, workflow_task,
         },
         execution::Child,
         fact::Record,
@@ -68,7 +68,10 @@ pub fn start(
         _ => run_timeout,
     };
     let task_timeout = start::task_timeout(duration(a.workflow_task_timeout.as_ref()), run_timeout, limits);
+    let (time_skipping_config, time_skipping_state_propagation) = time_skipping::for_child(&turn.execution);
     let initiated = StartChildWorkflowExecutionInitiatedEventAttributes {
+        time_skipping_config,
+        time_skipping_state_propagation,
         namespace,
         namespace_id,
         workflow_id: a.workflow_id.clone(),
@@ -99,7 +102,7 @@ pub fn start(
     };
     let queue = initiated.task_queue.as_ref().map_or_else(String::new, |queue| queue.name.clone());
     let initiated_event_id = turn.full_event(
-        turn.stamp.now,
+        turn.now(),
         Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated),
         command.user_metadata.clone(),
         Vec::new(),

@@ -314,7 +314,7 @@ fn marker(
         header: a.header.clone(),
         failure: a.failure.clone(),
     });
-    turn.full_event(turn.stamp.now, attributes, command.user_metadata.clone(), Vec::new());
+    turn.full_event(turn.now(), attributes, command.user_metadata.clone(), Vec::new());
     Ok(())
 }
 
@@ -348,7 +348,7 @@ fn upsert_search_attributes(
             search_attributes: Some(search_attributes.clone()),
         },
     );
-    turn.full_event(turn.stamp.now, attributes, command.user_metadata.clone(), Vec::new());
+    turn.full_event(turn.now(), attributes, command.user_metadata.clone(), Vec::new());
     Ok(())
 }
 
@@ -393,7 +393,7 @@ fn modify_properties(
             workflow_task_completed_event_id: completed_event_id,
             upserted_memo: Some(memo.clone()),
         });
-    turn.full_event(turn.stamp.now, attributes, command.user_metadata.clone(), Vec::new());
+    turn.full_event(turn.now(), attributes, command.user_metadata.clone(), Vec::new());
     Ok(())
 }
 
@@ -405,7 +405,7 @@ fn field_bytes(name: &str, value: &Payload) -> usize {
 }
 
 fn close(turn: &mut Turn<'_>, command: &Command, attributes: Attributes) {
-    turn.full_event(turn.stamp.now, attributes, command.user_metadata.clone(), Vec::new());
+    turn.full_event(turn.now(), attributes, command.user_metadata.clone(), Vec::new());
     terminate::closed(turn);
 }
 
@@ -442,7 +442,7 @@ fn fail(
     check_size(failure.encoded_len(), turn.stamp.limits, cause, what)?;
     let execution = &turn.execution;
     let policy = execution.start.retry_policy.as_ref();
-    let next = retry::next(policy, execution.start.attempt, execution.expiration(), failure, turn.stamp.now);
+    let next = retry::next(policy, execution.start.attempt, execution.expiration(), failure, turn.now());
     let (retry_state, new_run_id) = match next {
         Next::Retry { after } => {
             (RetryState::InProgress, continue_as_new::retry(turn, after, failure.clone()))

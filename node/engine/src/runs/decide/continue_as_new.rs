@@ -21,7 +21,7 @@ use prost::Message;
 use crate::{
     base::time::{self, duration, proto_duration, set_duration},
     runs::{
-        decide::{BadCommand, attributes, command, retry, start, terminate},
+        decide::{BadCommand, attributes, command, retry, start, terminate, time_skipping},
         execution::Execution,
         turn::Turn,
     },
@@ -79,7 +79,7 @@ pub fn by_command(
     };
     put_versions(turn, a, has_queue, &mut started);
     turn.full_event(
-        turn.stamp.now,
+        turn.now(),
         Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
@@ -131,7 +131,7 @@ pub fn retry(turn: &mut Turn<'_>, after: Duration, failure: Failure) -> String {
 /// is no schedule; the caller writes the event that closes the old run.
 pub fn cron(turn: &mut Turn<'_>, result: Option<Payloads>, failure: Option<Failure>) -> String {
     let old = &turn.execution;
-    let Some(backoff) = cron::backoff(&old.start.cron_schedule, old.execution_time, turn.stamp.now) else {
+    let Some(backoff) = cron::backoff(&old.start.cron_schedule, old.execution_time, turn.now()) else {
         return String::new();
     };
     let new_run_id = turn.stamp.uuid();
@@ -201,7 +201,7 @@ fn inherited(turn: &Turn<'_>) -> WorkflowExecutionStartedEventAttributes {
 
 /// The points of earlier runs go when their histories do.
 fn reset_points(turn: &Turn<'_>) -> ResetPoints {
-    let expire_time = Some((turn.stamp.now + turn.stamp.limits.retention).proto());
+    let expire_time = Some((turn.now() + turn.stamp.limits.retention).proto());
     let points = turn.execution.builds.reset_points.iter().map(|point| match point.expire_time {
         Some(_) => point.0.clone(),
         None => ResetPointInfo { expire_time, ..point.0.clone() },
@@ -216,10 +216,11 @@ fn begin(
     backoff: Duration,
 ) {
     // Runs of a chain follow each other at a minimum distance, so that a tight loop cannot flood the log.
-    let lifetime = turn.stamp.now.since(turn.execution.execution_time);
+    let lifetime = turn.now().since(turn.execution.execution_time);
     let missing = turn.stamp.limits.continue_as_new_interval_min.saturating_sub(lifetime);
     let backoff = backoff.max(missing);
     started.original_execution_run_id = new_run_id.clone();
+    time_skipping::hand_on(&turn.execution, &mut started);
     started.first_workflow_task_backoff = (!backoff.is_zero()).then(|| proto_duration(backoff));
     let create_request_id = turn.stamp.uuid();
     let metadata = turn.execution.origin.user_metadata.as_ref().map(|metadata| metadata.0.clone());

@@ -23,7 +23,7 @@ pub fn delete(turn: &mut Turn<'_>) -> Decided {
     if todo::messages(&turn.execution).is_empty() {
         erase(turn);
     } else {
-        turn.record(Record::RetainUntil(turn.stamp.now));
+        turn.record(Record::RetainUntil(turn.now()));
     }
     Ok(Some(Reply::Done))
 }

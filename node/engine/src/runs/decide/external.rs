@@ -102,7 +102,7 @@ pub fn signal(
         header: a.header.clone(),
     };
     turn.full_event(
-        turn.stamp.now,
+        turn.now(),
         Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
@@ -159,7 +159,7 @@ pub fn cancel(
         reason: a.reason.clone(),
     };
     turn.full_event(
-        turn.stamp.now,
+        turn.now(),
         Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),

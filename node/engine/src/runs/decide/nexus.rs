@@ -119,7 +119,7 @@ pub fn schedule(
         workflow_task_completed_event_id: task.completed_event_id,
     };
     turn.full_event(
-        turn.stamp.now,
+        turn.now(),
         Attributes::NexusOperationScheduledEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
@@ -178,7 +178,7 @@ pub fn request_cancel(
         workflow_task_completed_event_id: task.completed_event_id,
     };
     turn.full_event(
-        turn.stamp.now,
+        turn.now(),
         Attributes::NexusOperationCancelRequestedEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
@@ -200,7 +200,7 @@ pub fn called(turn: &mut Turn<'_>, id: i64, call: Owed, outcome: &Outcome) {
 }
 
 fn start_called(turn: &mut Turn<'_>, id: i64, made: i32, outcome: &Outcome) {
-    let now = turn.stamp.now;
+    let now = turn.now();
     match outcome {
         Outcome::Started { operation_token, links } => {
             started(turn, id, operation_token, now, &plain(links));
@@ -234,7 +234,7 @@ fn cancel_called(turn: &mut Turn<'_>, id: i64, made: i32, outcome: &Outcome) {
         Outcome::Error { failure, retryable: true } => {
             let record = Record::NexusCancelFailed {
                 scheduled_event_id: id,
-                at: turn.stamp.now,
+                at: turn.now(),
                 failure: Some((**failure).clone()),
                 next_time: next_time(turn.stamp, made),
             };
@@ -305,7 +305,7 @@ pub fn completed(turn: &mut Turn<'_>, completion: &Completion, from_namespace: &
 
 /// Times out what has taken too long. Returns whether anything has.
 pub fn wake(turn: &mut Turn<'_>) -> bool {
-    let now = turn.stamp.now;
+    let now = turn.now();
     let due: Vec<(i64, TimeoutType)> = turn
         .execution
         .nexus
@@ -340,7 +340,7 @@ fn succeeded(turn: &mut Turn<'_>, id: i64, result: Option<Payload>, links: Vec<L
         request_id: operation.scheduled.request_id.clone(),
     };
     let attributes = Attributes::NexusOperationCompletedEventAttributes(attributes);
-    turn.full_event(turn.stamp.now, attributes, None, links);
+    turn.full_event(turn.now(), attributes, None, links);
 }
 
 fn unsuccessful(turn: &mut Turn<'_>, id: i64, cause: &Failure, canceled: bool) {

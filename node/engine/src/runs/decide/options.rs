@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use everlog_proto::api::{
-    common::v1::Priority,
+    common::v1::{Priority, TimeSkippingConfig},
     deployment::v1::WorkerDeploymentVersion,
     enums::v1::VersioningBehavior,
     history::v1::{WorkflowExecutionOptionsUpdatedEventAttributes, history_event::Attributes},
@@ -20,7 +20,7 @@ use everlog_proto::api::{
 use crate::{
     base::reject::Reject,
     runs::{
-        decide::Decided,
+        decide::{Decided, time_skipping},
         execution::Execution,
         reply::Reply,
         turn::Turn,
@@ -40,7 +40,10 @@ pub fn update(turn: &mut Turn<'_>, request: &UpdateWorkflowExecutionOptionsReque
         pinned.version = Some(pinned_to(&turn.execution)?);
     }
     let paths = request.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
-    let merged = apply(turn, &asked, paths, &request.identity)?;
+    let mut merged = apply(turn, &asked, paths, &request.identity)?;
+    // What is told is in force, and a single jump may already be all that was asked for.
+    time_skipping::settle(turn);
+    merged.time_skipping_config = of(&turn.execution).time_skipping_config;
     Ok(Some(Reply::WorkflowOptions(Box::new(merged))))
 }
 
@@ -67,7 +70,7 @@ pub fn of(execution: &Execution) -> WorkflowExecutionOptions {
     WorkflowExecutionOptions {
         versioning_override: execution.versioning.by_hand.as_ref().map(Override::api),
         priority: execution.start.priority.clone(),
-        ..WorkflowExecutionOptions::default()
+        time_skipping_config: execution.skipping.config.as_ref().map(|config| config.0.clone()),
     }
 }
 
@@ -80,13 +83,20 @@ pub fn apply(
 ) -> Result<WorkflowExecutionOptions, Reject> {
     let before = of(&turn.execution);
     let merged = merge(before.clone(), asked, paths)?;
-    if merged != before {
+    // A fast-forward that is asked for again begins anew.
+    let is_forwarded = |config: &TimeSkippingConfig| config.fast_forward_config.is_some();
+    let skips_anew = paths.iter().any(|path| path == "time_skipping_config")
+        && (merged.time_skipping_config != before.time_skipping_config
+            || merged.time_skipping_config.as_ref().is_some_and(is_forwarded));
+    if merged != before || skips_anew {
         let attributes = Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
             WorkflowExecutionOptionsUpdatedEventAttributes {
                 unset_versioning_override: merged.versioning_override.is_none(),
                 versioning_override: newest_form(merged.versioning_override.as_ref()),
                 priority: merged.priority.clone(),
                 identity: identity.to_owned(),
+                time_skipping_config: merged.time_skipping_config.clone(),
+                time_skipping_config_updated: skips_anew,
                 ..Default::default()
             },
         );
@@ -107,6 +117,9 @@ fn merge(
     }
     if paths.contains("versioning_override") {
         into.versioning_override = asked.versioning_override.clone();
+    }
+    if paths.contains("time_skipping_config") {
+        into.time_skipping_config = asked.time_skipping_config.clone();
     }
     if paths.contains("priority") {
         into.priority = asked.priority.clone();

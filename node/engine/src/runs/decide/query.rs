@@ -56,7 +56,7 @@ pub fn query(
     if unwanted || turn.execution.is_paused() {
         return Ok(Some(Reply::QueryRejected(QueryRejected { status: status as i32 })));
     }
-    let deadline = turn.stamp.now + Duration::from_millis(timeout_ms);
+    let deadline = turn.now() + Duration::from_millis(timeout_ms);
     check_ready(turn, deadline)?;
     let direct = turn.execution.has_completed_task()
         && (!turn.execution.is_running() || workflow_task::pending(turn).is_none());
@@ -70,7 +70,7 @@ pub fn query(
     turn.volatile.next_query_id += 1;
     let state = if direct { direct_state(turn) } else { QueryState::Buffered };
     let name = turn.stamp.uuid();
-    let waiting = WaitingQuery { name, call, query: query.clone(), state, deadline, offered: turn.stamp.now };
+    let waiting = WaitingQuery { name, call, query: query.clone(), state, deadline, offered: turn.now() };
     turn.volatile.queries.insert(id, waiting);
     Ok(None)
 }
@@ -166,7 +166,7 @@ pub fn unblock(turn: &mut Turn<'_>) {
     if turn.execution.is_running() && workflow_task::pending(turn).is_some() {
         return;
     }
-    let state = direct_state(turn);
+    let (state, now) = (direct_state(turn), turn.now());
     let ready = turn.execution.has_completed_task();
     let ids: Vec<u64> = turn.volatile.queries.keys().copied().collect();
     for id in ids {
@@ -176,7 +176,7 @@ pub fn unblock(turn: &mut Turn<'_>) {
         }
         if ready {
             query.state = state;
-            query.offered = turn.stamp.now;
+            query.offered = now;
         } else if !turn.execution.is_running() {
             let call = query.call;
             turn.volatile.queries.remove(&id);
@@ -276,11 +276,12 @@ pub fn answer(turn: &mut Turn<'_>, token: &TaskToken, request: &RespondQueryTask
 
 /// The sticky worker is gone: any worker of the normal queue may answer, from the whole history.
 pub fn to_normal_queue(turn: &mut Turn<'_>, id: u64) {
+    let now = turn.now();
     if let Some(query) = turn.volatile.queries.get_mut(&id)
         && query.state == (QueryState::Direct { sticky: true })
     {
         query.state = QueryState::Direct { sticky: false };
-        query.offered = turn.stamp.now;
+        query.offered = now;
     }
 }
 
@@ -305,7 +306,7 @@ pub fn give_up(turn: &mut Turn<'_>, reason: &Reject) {
 
 /// Ends queries that nobody answered in time, and gives up on sticky workers that do not take theirs.
 pub fn wake(turn: &mut Turn<'_>) {
-    let now = turn.stamp.now;
+    let now = turn.now();
     let expired: Vec<u64> =
         turn.volatile.queries.iter().filter(|(_, q)| q.deadline <= now).map(|(id, _)| *id).collect();
     for id in expired {

@@ -78,5 +78,5 @@ pub fn add(turn: &mut Turn<'_>, request: &SignalWorkflowExecutionRequest, sender
             external_workflow_execution: sender,
             ..Default::default()
         });
-    turn.full_event(turn.stamp.now, attributes, None, request.links.clone());
+    turn.full_event(turn.now(), attributes, None, request.links.clone());
 }

@@ -40,9 +40,9 @@ use crate::{
         decide::{
             retry, signal,
             terminate::{self, SERVER_IDENTITY},
-            workflow_task,
+            time_skipping, workflow_task,
         },
-        execution::Execution,
+        execution::{Execution, begins_ahead, skipped_before},
         fact::Record,
         message::{Message, Outcome, StartChild},
         reply::{Reply, Started},
@@ -187,6 +187,7 @@ pub fn start_child<'a>(
         ..attributes(stamp, key, &start.run_id, request, false)
     };
     start.inherited.put(&mut attributes);
+    attributes.time_skipping_state_propagation = time_skipping::clock_ahead_by(start.skipped);
     let run = key.run(&start.run_id);
     let metadata = request.user_metadata.clone();
     let mut turn = open(stamp, run, attributes, request.request_id.clone(), metadata, Vec::new());
@@ -299,7 +300,7 @@ fn check_reuse(execution: &Execution, reuse: Reuse) -> Result<(), Reject> {
 
 /// Starts that replace each other too quickly are refused, since each of them would do work in vain.
 fn check_interval(current: &Turn<'_>) -> Result<(), Reject> {
-    let age = current.stamp.now.since(current.execution.start_time);
+    let age = current.now().since(current.execution.start_time);
     if age < current.stamp.limits.workflow_id_reuse_interval_min {
         return Err(Reject::BusyWorkflow(format!(
             "Too many starts for workflow {}. Time since last start: {} ms",
@@ -410,13 +411,15 @@ fn open<'a>(
     links: Vec<Link>,
 ) -> Turn<'a> {
     let mut turn = Turn::new(stamp, Execution::fresh(key), Volatile::default());
+    let ahead = if begins_ahead(&attributes) { skipped_before(&attributes) } else { Duration::ZERO };
     let started = Attributes::WorkflowExecutionStartedEventAttributes(attributes);
-    turn.full_event(stamp.now, started, user_metadata.clone(), links);
+    turn.full_event(stamp.now + ahead, started, user_metadata.clone(), links);
     turn.record(Record::Created { request_id: create_request_id, user_metadata: user_metadata.map(Proto) });
     turn
 }
 
-fn close(turn: Turn<'_>) -> NewRun {
+fn close(mut turn: Turn<'_>) -> NewRun {
+    time_skipping::settle(&mut turn);
     NewRun { execution: turn.execution, volatile: turn.volatile, facts: turn.facts }
 }
 
@@ -484,6 +487,7 @@ fn attributes(
         eager_execution_accepted: eager,
         versioning_override: Override::from_api(request.versioning_override.as_ref())
             .map(|by_hand| by_hand.api()),
+        time_skipping_config: request.time_skipping_config.clone(),
         ..Default::default()
     }
 }
@@ -540,6 +544,7 @@ fn split(
         links: r.links,
         versioning_override: r.versioning_override,
         priority: r.priority,
+        time_skipping_config: r.time_skipping_config,
         ..Default::default()
     };
     (start, signal)

@@ -12,4 +12,5 @@ mod pauses;
 mod resets;
 mod set_back;
 mod sticky;
+mod time_skipping;
 mod versions;

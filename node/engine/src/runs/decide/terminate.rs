@@ -42,12 +42,12 @@ pub fn end(turn: &mut Turn<'_>, reason: &str, details: Option<Payloads>, identit
             details,
             identity: identity.to_owned(),
         });
-    turn.full_event(turn.stamp.now, attributes, None, links);
+    turn.full_event(turn.now(), attributes, None, links);
     closed(turn);
 }
 
 /// To be called after every close event: the closed run is kept as long as its namespace says.
 pub fn closed(turn: &mut Turn<'_>) {
-    turn.record(Record::RetainUntil(turn.stamp.now + turn.stamp.limits.retention));
+    turn.record(Record::RetainUntil(turn.now() + turn.stamp.limits.retention));
     turn.volatile.started = None;
 }

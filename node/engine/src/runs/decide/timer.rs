@@ -50,7 +50,7 @@ pub fn start(
         start_to_fire_timeout: Some(proto_duration(timeout.min(DURATION_MAX))),
         workflow_task_completed_event_id: completed_event_id,
     });
-    turn.full_event(turn.stamp.now, started, command.user_metadata.clone(), Vec::new());
+    turn.full_event(turn.now(), started, command.user_metadata.clone(), Vec::new());
     Ok(())
 }
 
@@ -105,7 +105,7 @@ fn take_back_firing(turn: &mut Turn<'_>, timer_id: &str) -> Option<i64> {
 
 /// Fires what is due, in the order in which it fell due. Returns whether anything fired.
 pub fn wake(turn: &mut Turn<'_>) -> bool {
-    let now = turn.stamp.now;
+    let now = turn.now();
     let mut due: Vec<_> = turn
         .execution
         .timers

@@ -92,7 +92,7 @@ fn admit(turn: &mut Turn<'_>, request: &UpdateRequest) -> Result<(), Reject> {
     turn.volatile.updates.push(WaitingUpdate {
         id: id.to_owned(),
         request: Some(Proto(request.clone()).into()),
-        admitted: turn.stamp.now,
+        admitted: turn.now(),
         noted: false,
         sent: false,
     });
@@ -191,7 +191,7 @@ pub fn remember(turn: &mut Turn<'_>) {
 /// Notes in the state what no worker has accepted yet: in passing, if something is written anyway, or because
 /// it has waited for a while.
 fn note(turn: &mut Turn<'_>) {
-    let now = turn.stamp.now;
+    let now = turn.now();
     let in_passing = !turn.facts.is_empty();
     let is_due = |update: &WaitingUpdate| !update.noted && (in_passing || noted_at(update) <= now);
     let mut records = Vec::new();

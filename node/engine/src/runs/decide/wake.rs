@@ -15,7 +15,7 @@ use crate::{
             Decided, activity, continue_as_new, delete, nexus, query,
             retry::{self, Next},
             terminate::{self, SERVER_IDENTITY},
-            timer, workflow_task,
+            time_skipping, timer, workflow_task,
         },
         fact::Record,
         reply::Reply,
@@ -34,12 +34,12 @@ pub fn wake(turn: &mut Turn<'_>) -> Decided {
         return Ok(Some(Reply::Done));
     }
     if !turn.execution.is_running() {
-        let is_over = turn.execution.retain_until.is_some_and(|until| until <= turn.stamp.now);
+        let is_over = turn.execution.retain_until.is_some_and(|until| until <= turn.now());
         if is_over && todo::messages(&turn.execution).is_empty() {
             if turn.stamp.limits.deletes_closed {
                 delete::erase(turn);
             } else {
-                turn.record(Record::RetainUntil(turn.stamp.now + DOUBT_PAUSE));
+                turn.record(Record::RetainUntil(turn.now() + DOUBT_PAUSE));
             }
         }
         return Ok(Some(Reply::Done));
@@ -47,9 +47,10 @@ pub fn wake(turn: &mut Turn<'_>) -> Decided {
     if time_out_run(turn) {
         return Ok(Some(Reply::Done));
     }
-    if turn.execution.is_backing_off() && turn.execution.execution_time <= turn.stamp.now {
+    if turn.execution.is_backing_off() && turn.execution.execution_time <= turn.now() {
         workflow_task::schedule_even_backing_off(turn);
     }
+    time_skipping::wake(turn);
     let task_ended = workflow_task::wake(turn);
     let fired = timer::wake(turn);
     let closed = activity::wake(turn);
@@ -62,7 +63,7 @@ pub fn wake(turn: &mut Turn<'_>) -> Decided {
 
 /// The run's own time-out and that of its whole chain.
 fn time_out_run(turn: &mut Turn<'_>) -> bool {
-    let now = turn.stamp.now;
+    let now = turn.now();
     let due = |time: Option<Time>| time.is_some_and(|time| time <= now);
     let chain_ends = due(turn.execution.expiration());
     if !chain_ends && !due(turn.execution.run_expiration) {

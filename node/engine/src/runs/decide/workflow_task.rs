@@ -70,7 +70,7 @@ pub(super) fn schedule(turn: &mut Turn<'_>) {
     }
     if turn.execution.tasks.next_attempt > 1 {
         let attempt = turn.execution.tasks.next_attempt;
-        turn.record(Record::TransientTask { attempt, scheduled_time: turn.stamp.now });
+        turn.record(Record::TransientTask { attempt, scheduled_time: turn.now() });
     } else {
         write_scheduled(turn, 1);
     }

@@ -51,6 +51,7 @@ impl Execution {
         codec::append_part(&mut bytes, b'U', 1, &*self.updates);
         codec::append_part(&mut bytes, b'Z', 1, &*self.resets);
         codec::append_part(&mut bytes, b'N', 1, &*self.nexus);
+        codec::append_part(&mut bytes, b'K', 1, &*self.skipping);
         bytes
     }
 
@@ -76,6 +77,7 @@ impl Execution {
                 (b'U', 1) => execution.updates = codec::decode_body(body)?,
                 (b'Z', 1) => execution.resets = codec::decode_body(body)?,
                 (b'N', 1) => execution.nexus = codec::decode_body(body)?,
+                (b'K', 1) => execution.skipping = codec::decode_body(body)?,
                 (kind, version) => return Err(CodecError::Version { kind, version }),
             }
         }

@@ -33,7 +33,7 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
     };
     let current = current_key(&change.run.key());
     if before.is_none() {
-        rows.put(current.clone(), change.run.run.run_id.as_bytes().to_vec());
+        rows.upsert(current.clone(), change.run.run.run_id.as_bytes().to_vec());
     }
     let before = before.as_deref();
     rows::replace(rows, before.and_then(wake_row), wake_row(&after));
@@ -46,6 +46,8 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
             rows.delete(current);
         }
         rows.delete(key);
+    } else if before.is_none() {
+        rows.put_new_state(key, after.clone());
     } else {
         rows.put_state(key, after.clone());
     }

@@ -225,6 +225,17 @@ impl Standalone {
         self.due(Some(now))
     }
 
+    /// Whether a worker or the messenger is busy with it, or has something to do for it at this moment.
+    pub fn is_worked_on(&self, now: Time) -> bool {
+        let owed = match &self.body {
+            Body::None => None,
+            Body::Activity(body) if body.activity.started.is_some() => Some(now),
+            Body::Activity(body) => activity::dispatch_time(body),
+            Body::Operation(body) => body.operation.owed().map(|(_, at)| at),
+        };
+        self.is_running() && owed.is_some_and(|at| at <= now)
+    }
+
     fn due(&self, offered_until: Option<Time>) -> Option<Time> {
         if self.deleted {
             return None;

@@ -151,18 +151,11 @@ impl Batch<RunChanges> {
                 let run_id = find_run(workflow, run_id, world)?;
                 Ok(workflow.state(&run_id).map(Reply::State))
             }
-            Request::Watch { run_id, seen, until_closed, until_paused, timeout_ms } => {
+            Request::Watch { run_id, until, timeout_ms } => {
                 let run_id = find_run(workflow, run_id, world)?;
                 let deadline = stamp.now + std::time::Duration::from_millis(*timeout_ms);
                 let call = call.unwrap_or_default();
-                let watcher = Watcher {
-                    call,
-                    run_id: run_id.clone(),
-                    seen: *seen,
-                    until_closed: *until_closed,
-                    until_paused: *until_paused,
-                    deadline,
-                };
+                let watcher = Watcher { call, run_id: run_id.clone(), until: until.clone(), deadline };
                 if workflow.is_seen(&watcher) {
                     return Ok(workflow.state(&run_id).map(Reply::State));
                 }
@@ -326,10 +319,11 @@ impl Batch<RunChanges> {
     /// nobody holds any more, which get their ids.
     fn recover(&mut self, workflow: &mut Workflow, stamp: &Stamp<'_>) {
         let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
-        if current.is_some_and(|run| set_back::is_ahead(run.execution.latest, stamp.now))
+        if current
+            .is_some_and(|run| set_back::is_ahead(run.execution.world_time(run.execution.latest), stamp.now))
             && let Some(mut turn) = current_turn(workflow, stamp)
         {
-            turn.record(Record::SetBack(stamp.now));
+            turn.record(Record::SetBack(turn.now()));
             self.take(workflow, turn, false);
         }
         let Some(run) = workflow.current.as_ref().and_then(|current| workflow.runs.get(current)) else {

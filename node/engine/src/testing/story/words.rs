@@ -13,7 +13,9 @@ use everlog_proto::api::{
         StartChildWorkflowExecutionCommandAttributes, StartTimerCommandAttributes,
         command::Attributes as Attrs,
     },
-    common::v1::{ActivityType, Payload, Payloads, RetryPolicy, WorkflowExecution, WorkflowType},
+    common::v1::{
+        ActivityType, Payload, Payloads, RetryPolicy, TimeSkippingConfig, WorkflowExecution, WorkflowType,
+    },
     deployment::v1::WorkerDeploymentOptions,
     enums::v1::{
         CommandType, ParentClosePolicy, WorkerVersioningMode, WorkflowIdConflictPolicy, WorkflowIdReusePolicy,
@@ -69,6 +71,11 @@ pub(super) fn start_request(id: &str, words: &[&str]) -> StartWorkflowExecutionR
                 attach_request_id: true,
                 ..Default::default()
             }
+        }),
+        time_skipping_config: word(words, "skips").map(|most| TimeSkippingConfig {
+            enabled: true,
+            max_session_skip_count: most.parse().unwrap_or_default(),
+            ..Default::default()
         }),
         ..Default::default()
     }

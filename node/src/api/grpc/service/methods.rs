@@ -13,8 +13,8 @@ use crate::api::{
     methods::{
         activity, activity_execution, activity_operations, batch, deployment, describe, history, namespace,
         nexus_endpoint, nexus_operation, nexus_task, off, older_versioning, operator, pause, poll, query,
-        reset, schedule, start, system, task_queue, update, update_with_start, visibility, worker, workflow,
-        workflow_task,
+        reset, schedule, start, system, task_queue, test_service, time_skipping, update, update_with_start,
+        visibility, worker, workflow, workflow_task,
     },
 };
 
@@ -137,7 +137,7 @@ methods! {
         "DeleteWorkflowRule" => scoped off::delete_rule,
         "ListWorkflowRules" => scoped off::list_rules,
         "TriggerWorkflowRule" => scoped off::trigger_rule,
-        "PollWorkflowExecutionTimeSkipping" => scoped off::time_skipping,
+        "PollWorkflowExecutionTimeSkipping" => scoped time_skipping::poll,
         "FetchWorkerConfig" => scoped off::fetch_worker_config,
         "UpdateWorkerConfig" => scoped off::update_worker_config,
         "ListArchivedWorkflowExecutions" => scoped off::list_archived,
@@ -197,6 +197,14 @@ methods! {
         "DeleteNexusEndpoint" => open nexus_endpoint::delete,
         "GetNexusEndpoint" => open nexus_endpoint::get,
         "ListNexusEndpoints" => open nexus_endpoint::list,
+    ;
+    "temporal.api.testservice.v1.TestService":
+        "LockTimeSkipping" => open test_service::lock,
+        "UnlockTimeSkipping" => open test_service::unlock,
+        "Sleep" => open test_service::sleep,
+        "SleepUntil" => open test_service::sleep_until,
+        "UnlockTimeSkippingWithSleep" => open test_service::sleep_unlocked,
+        "GetCurrentTime" => open test_service::current_time,
     ;
 }
 
@@ -283,7 +291,8 @@ mod tests {
 
     #[test]
     fn the_document_says_which_methods_are_served() {
-        for service in [crate::api::WORKFLOW_SERVICE, crate::api::OPERATOR_SERVICE] {
+        for service in [crate::api::WORKFLOW_SERVICE, crate::api::OPERATOR_SERVICE, crate::api::TEST_SERVICE]
+        {
             let (count, served, others) = table(service);
             let path = |name: &String| format!("/{service}/{name}");
             let told: Vec<String> = served.iter().chain(&others).map(path).collect();

@@ -77,9 +77,13 @@ impl Nodes {
 }
 
 async fn connect(address: &str) -> Result<Client> {
+    connect_with(address, ClientOptions::new(NAMESPACE).build()).await
+}
+
+pub async fn connect_with(address: &str, options: ClientOptions) -> Result<Client> {
     let url = Url::parse(&format!("http://{address}"))?;
     let connection = Connection::connect(ConnectionOptions::new(url).identity("conformance").build()).await?;
-    Ok(Client::new(connection, ClientOptions::new(NAMESPACE).build())?)
+    Ok(Client::new(connection, options)?)
 }
 
 /// The surroundings of one case.

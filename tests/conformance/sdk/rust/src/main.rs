@@ -1,7 +1,8 @@
 //! Programs with the official Rust SDK: `everlog-conformance-rust SUBJECT ADDRESSES NONCE CASE..` runs cases of one
 //! subject, `--list` names the cases of all. One line of JSON is written for each case; the parent kills this process
-//! when its time is over.
+//! when its time is over. `work` and `replay` are this SDK's side of the cross-replay.
 
+mod cross_replay;
 mod harness;
 mod programs;
 
@@ -26,12 +27,13 @@ const CASE_TIME_MAX: Duration = Duration::from_secs(120);
 
 fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--list"] => list(),
+        ["work", queue, mode] => runtime.block_on(cross_replay::work(queue, mode == "sealed"))?,
+        ["replay", ref files @ ..] => runtime.block_on(cross_replay::replay(files))?,
         [subject, addresses, nonce, ref titles @ ..] => {
             // Whatever hangs ends with the process.
-            let runtime =
-                tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
             runtime.block_on(run(subject, addresses, nonce, titles))?;
             runtime.shutdown_background();
         }

@@ -1,11 +1,13 @@
 'use strict';
 
-// The package for tests, against a server that is already there.
+// The package for tests, against a server that is already there and against one that it starts.
 
 const { TestWorkflowEnvironment } = require('@temporalio/testing');
 const { Worker } = require('@temporalio/worker');
 
 const { equal, test } = require('../harness');
+
+const MONTH_MS = 30 * 24 * 60 * 60 * 1000;
 
 test(
   'existing_server',
@@ -28,3 +30,31 @@ test(
   },
   { worker: false },
 );
+
+// Not there if the suite was given a server that runs already.
+const path = process.env.EVERLOG;
+if (path) {
+  test(
+    'time_skipping',
+    'A month passes at once while somebody waits for a result.',
+    async (env) => {
+      const server = { executable: { type: 'existing-path', path } };
+      const environment = await TestWorkflowEnvironment.createTimeSkipping({ server });
+      try {
+        const worker = await Worker.create({
+          connection: environment.nativeConnection,
+          taskQueue: env.queue,
+          workflowBundle: env.bundle,
+          workflowThreadPoolSize: 1,
+        });
+        const started = { workflowId: env.id(), taskQueue: env.queue, args: [MONTH_MS] };
+        const begun = await environment.currentTimeMs();
+        await worker.runUntil(environment.client.workflow.execute('slept', started));
+        equal((await environment.currentTimeMs()) - begun >= MONTH_MS, true);
+      } finally {
+        await environment.teardown();
+      }
+    },
+    { worker: false },
+  );
+}

@@ -75,7 +75,7 @@ pub fn schedule(
         ..scheduled
     };
     let event = Attributes::ActivityTaskScheduledEventAttributes(scheduled);
-    Ok(turn.full_event(turn.stamp.now, event, command.user_metadata.clone(), Vec::new()))
+    Ok(turn.full_event(turn.now(), event, command.user_metadata.clone(), Vec::new()))
 }
 
 /// The attributes as the history will show them, or what is wrong with them, in the real server's words

@@ -20,7 +20,7 @@ use crate::{
 
 /// A poller wants an attempt that was offered. The same poller asking again is given the same answer.
 pub fn take(turn: &mut Turn<'_>, take: &TakeActivityTask) -> Decided {
-    let now = turn.stamp.now;
+    let now = turn.now();
     let gone = Ok(Some(Reply::TaskGone));
     let Some(activity) = turn.execution.activities.get(&take.scheduled_event_id) else { return gone };
     if !turn.execution.is_running() || activity.attempt != take.attempt {
@@ -77,7 +77,7 @@ pub fn start_eagerly(
         return None;
     }
     let start = ActivityStart {
-        time: turn.stamp.now,
+        time: turn.now(),
         identity: identity.to_owned(),
         request_id: request_id.to_owned(),
         build_id: build_id.to_owned(),

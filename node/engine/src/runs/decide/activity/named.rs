@@ -45,6 +45,6 @@ pub(super) fn reschedule(
 ) {
     let jitter = set_duration(jitter).map_or(0, |jitter| jitter.as_nanos() as u64);
     let offset = if jitter == 0 { 0 } else { turn.stamp.chance() % jitter };
-    let scheduled_time = turn.stamp.now + std::time::Duration::from_nanos(offset);
+    let scheduled_time = turn.now() + std::time::Duration::from_nanos(offset);
     turn.record(Record::ActivityRescheduled { scheduled_event_id, scheduled_time });
 }

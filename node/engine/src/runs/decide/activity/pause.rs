@@ -29,7 +29,7 @@ pub fn pause(turn: &mut Turn<'_>, request: &PauseActivityRequest) -> Decided {
     let chosen: Vec<i64> = chosen.into_iter().filter(|id| paused(id).is_none()).collect();
     for scheduled_event_id in chosen {
         let pause = Pause {
-            time: turn.stamp.now,
+            time: turn.now(),
             identity: request.identity.clone(),
             reason: request.reason.clone(),
             request_id: request.request_id.clone(),

@@ -45,7 +45,7 @@ pub fn complete(
     }
     // Whoever knows the id may complete what no worker has, as if he had been that worker.
     let start = found.start.unwrap_or_else(|| ActivityStart {
-        time: turn.stamp.now,
+        time: turn.now(),
         identity: request.identity.clone(),
         request_id: String::new(),
         build_id: String::new(),
@@ -249,7 +249,7 @@ fn restore_start(turn: &mut Turn<'_>, attempt: &Attempt) {
 }
 
 fn record_progress(turn: &mut Turn<'_>, scheduled_event_id: i64, details: Option<Proto<Payloads>>) {
-    turn.record(Record::ActivityHeartbeat { scheduled_event_id, time: turn.stamp.now, details });
+    turn.record(Record::ActivityHeartbeat { scheduled_event_id, time: turn.now(), details });
 }
 
 fn is_too_large(turn: &Turn<'_>, payloads: Option<&Payloads>) -> bool {

@@ -29,7 +29,7 @@ struct Due {
 /// Carries out what is due. Returns whether an activity was closed by it, which the workflow has to hear
 /// of. A retry whose back-off has passed needs nothing here: it simply is owed.
 pub fn wake(turn: &mut Turn<'_>) -> bool {
-    let now = turn.stamp.now;
+    let now = turn.now();
     let mut due: Vec<Due> = turn
         .execution
         .activities

@@ -52,10 +52,10 @@ fn again(turn: &mut Turn<'_>, event: &HistoryEvent, excluded: &[Exclude]) {
             };
             let attributes = A::WorkflowExecutionSignaledEventAttributes(attributes);
             if planted::is(Bug::SignalReappliedTwice) {
-                turn.full_event(turn.stamp.now, attributes.clone(), None, event.links.clone());
+                turn.full_event(turn.now(), attributes.clone(), None, event.links.clone());
             }
             if !planted::is(Bug::SignalNotReapplied) {
-                turn.full_event(turn.stamp.now, attributes, None, event.links.clone());
+                turn.full_event(turn.now(), attributes, None, event.links.clone());
             }
         }
         A::WorkflowExecutionUpdateAdmittedEventAttributes(_) if !excluded.contains(&Exclude::Update) => {

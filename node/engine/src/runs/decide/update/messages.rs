@@ -290,7 +290,7 @@ fn resurrect(turn: &mut Turn<'_>, id: &str, said: &Said) -> Result<bool, BadComm
     turn.volatile.updates.push(WaitingUpdate {
         id: id.to_owned(),
         request: Some(Proto(request.clone()).into()),
-        admitted: turn.stamp.now,
+        admitted: turn.now(),
         noted: false,
         sent: false,
     });

@@ -29,7 +29,7 @@ pub(super) fn wait(
     timeout_ms: u64,
     started: Option<Box<Started>>,
 ) {
-    let deadline = turn.stamp.now + Duration::from_millis(timeout_ms);
+    let deadline = turn.now() + Duration::from_millis(timeout_ms);
     let update_id = update_id.to_owned();
     turn.volatile.update_waiters.push(UpdateWaiter { call, update_id, stage, deadline, started });
 }
@@ -72,7 +72,7 @@ fn answer(turn: &mut Turn<'_>) {
     let mut left = Vec::new();
     for waiter in std::mem::take(&mut turn.volatile.update_waiters) {
         match reached(turn, &waiter.update_id) {
-            Some((stage, outcome)) if stage >= waiter.stage || waiter.deadline <= turn.stamp.now => {
+            Some((stage, outcome)) if stage >= waiter.stage || waiter.deadline <= turn.now() => {
                 tell(turn, waiter, Ok((stage, outcome)));
             }
             _ => left.push(waiter),

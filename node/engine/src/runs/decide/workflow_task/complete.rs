@@ -57,8 +57,7 @@ pub fn complete(
     let task = pending(turn).cloned().unwrap_or_default();
     let heartbeat =
         request.force_create_new_workflow_task && request.commands.is_empty() && request.messages.is_empty();
-    if heartbeat
-        && task.original_scheduled_time + turn.stamp.limits.workflow_task_heartbeat_max < turn.stamp.now
+    if heartbeat && task.original_scheduled_time + turn.stamp.limits.workflow_task_heartbeat_max < turn.now()
     {
         end_attempt_of_heartbeat(turn);
         return Ok(Some(Reply::HeartbeatTimedOut));

@@ -191,7 +191,7 @@ pub fn no_poller(turn: &mut Turn<'_>, scheduled_event_id: i64, query: Option<u64
 
 /// Times out a task that nobody took in time, or whose worker did not answer in time.
 pub fn wake(turn: &mut Turn<'_>) -> bool {
-    let now = turn.stamp.now;
+    let now = turn.now();
     if let Some(started) = &turn.volatile.started {
         if started.deadline > now {
             return false;

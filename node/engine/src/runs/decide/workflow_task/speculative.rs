@@ -51,8 +51,8 @@ pub fn schedule_for_updates(turn: &mut Turn<'_>) {
     turn.volatile.speculative = Some(WorkflowTask {
         scheduled_event_id: execution.next_event_id,
         attempt: 1,
-        scheduled_time: turn.stamp.now,
-        original_scheduled_time: turn.stamp.now,
+        scheduled_time: turn.now(),
+        original_scheduled_time: turn.now(),
         queue: sticky.map_or_else(|| execution.task_queue().to_owned(), |sticky| sticky.queue.clone()),
         sticky_timeout: sticky.map(|sticky| sticky.schedule_to_start_timeout),
         start_to_close_timeout: duration(execution.start.workflow_task_timeout.as_ref()),

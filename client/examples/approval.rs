@@ -1,0 +1,51 @@
+//! A person signs within a time limit, and is reminded meanwhile. An update refuses everybody else.
+//!
+//! Prints: `mallory may not sign`
+//! Prints: `signed: true`
+//! Prints: `signed: false`
+
+use everlog_client::prelude::*;
+
+#[activity(start_to_close = "5s")]
+async fn remind(signer: String) -> Result<()> {
+    println!("{signer}, a contract waits");
+    Ok(())
+}
+
+#[workflow]
+async fn contract(cx: &Cx, signer: String, limit: Duration) -> Result<bool> {
+    let expected = signer.clone();
+    let signatures = cx.updates("sign").validate(move |by: &String| match *by == expected {
+        true => Ok(()),
+        false => Err(format!("{by} may not sign")),
+    });
+    let signed = async {
+        loop {
+            match cx.timeout(limit / 3, signatures.recv()).await {
+                Ok(signature) => break signature?.1.send("thank you"),
+                Err(_) => cx.call(remind, &signer).await?,
+            }
+        }
+        Ok(true)
+    };
+    cx.timeout(limit, signed).await.unwrap_or(Ok(false))
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let address = std::env::args().nth(1).unwrap_or("127.0.0.1:7233".into());
+    let client = Client::connect(address).queue("approval").await?;
+    let worker = Worker::new(&client, "approval").workflow(contract).activity(remind);
+    let story = async {
+        let urgent = client.start(contract, ("bob".to_owned(), Duration::from_secs(2))).await?;
+        let patient = client.start(contract, ("ada".to_owned(), Duration::from_secs(3600))).await?;
+        for by in ["mallory", "ada"] {
+            println!("{:?}", patient.update::<String>("sign", by).await);
+        }
+        for handle in [patient, urgent] {
+            println!("signed: {}", handle.result().await?);
+        }
+        Ok(())
+    };
+    worker.run_during(story).await?
+}

@@ -1,0 +1,30 @@
+//! Asks until a job is done, for months if need be. A history that grows long is cut into runs.
+//!
+//! Prints: `done after 5 looks`
+
+use everlog_client::prelude::*;
+
+#[activity(start_to_close = "10s")]
+async fn is_done(looks: u64) -> Result<bool> {
+    Ok(looks >= 5)
+}
+
+#[workflow]
+async fn watch(cx: &Cx, pause: Duration, mut looks: u64) -> Result<u64> {
+    while !cx.call(is_done, looks).await? {
+        cx.sleep(pause).await?;
+        looks += 1;
+        cx.continue_as_new_if_long(watch, (pause, looks)).await;
+    }
+    Ok(looks)
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let address = std::env::args().nth(1).unwrap_or("127.0.0.1:7233".into());
+    let client = Client::connect(address).queue("polling").await?;
+    let worker = Worker::new(&client, "polling").workflow(watch).activity(is_done);
+    let handle = client.start(watch, (Duration::from_millis(50), 1)).await?;
+    println!("done after {} looks", worker.run_during(handle.result()).await??);
+    Ok(())
+}

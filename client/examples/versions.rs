@@ -1,0 +1,59 @@
+//! Code changes under a running workflow. A replay refuses the careless change before it is released.
+//!
+//! Prints: `careless: non-deterministic workflow`
+//! Prints: `old run: sent; new run: weighed and sent`
+
+use everlog_client::Replayer;
+use everlog_client::prelude::*;
+
+#[activity(start_to_close = "5s")]
+async fn note(text: String) -> Result<String> {
+    Ok(text)
+}
+
+async fn send(cx: &Cx, before: &str) -> Result<String> {
+    cx.publish("waiting");
+    cx.inbox::<()>().recv().await?;
+    Ok(cx.call(note, format!("{before}sent")).await?)
+}
+
+#[workflow(name = "letter")]
+async fn first(cx: &Cx) -> Result<String> {
+    send(cx, "").await
+}
+
+#[workflow(name = "letter")]
+async fn careless(cx: &Cx) -> Result<String> {
+    send(cx, &cx.call(note, "weighed and ").await?).await
+}
+
+#[workflow(name = "letter")]
+async fn patched(cx: &Cx) -> Result<String> {
+    match cx.patched("weigh") {
+        true => send(cx, &cx.call(note, "weighed and ").await?).await,
+        false => send(cx, "").await,
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let address = std::env::args().nth(1).unwrap_or("127.0.0.1:7233".into());
+    let client = Client::connect(address).queue("versions").await?;
+    let worker = || Worker::new(&client, "versions").activity(note);
+    let old = client.start(first, ()).await?;
+    worker().workflow(first).run_during(old.state::<String>()).await??;
+
+    let history = old.history().await?;
+    if let Err(error) = Replayer::new().workflow(careless).check(&history) {
+        println!("careless: {error}");
+    }
+    Replayer::new().workflow(patched).check(&history)?;
+
+    let story = async {
+        old.send(()).await?;
+        let new = client.start(patched, ()).signal_with(()).await?;
+        println!("old run: {}; new run: {}", old.result().await?, new.result().await?);
+        Ok(())
+    };
+    worker().workflow(patched).run_during(story).await?
+}

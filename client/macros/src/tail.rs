@@ -1,0 +1,47 @@
+//! The last expression of a workflow converts the error of a call, as `?` does.
+//!
+//! Only where the type of that error is sure to be known: elsewhere it may follow from the signature, and a conversion
+//! would leave it open.
+
+use syn::{Block, Expr, Stmt, parse_quote_spanned, spanned::Spanned as _};
+
+/// The methods of the context that begin a call.
+const CALLS: [&str; 6] = ["call", "call_named", "local", "child", "child_named", "nexus"];
+
+pub(crate) fn convert(block: &mut Block) {
+    if let Some(Stmt::Expr(last, None)) = block.stmts.last_mut() {
+        convert_value(last);
+    }
+}
+
+fn convert_value(value: &mut Expr) {
+    match value {
+        Expr::Block(inner) => convert(&mut inner.block),
+        Expr::If(choice) => {
+            convert(&mut choice.then_branch);
+            choice.else_branch.iter_mut().for_each(|(_, otherwise)| convert_value(otherwise));
+        }
+        Expr::Match(choice) => choice.arms.iter_mut().for_each(|arm| convert_value(&mut arm.body)),
+        Expr::Await(awaited) if is_call(&awaited.base) => {
+            *value = parse_quote_spanned!(value.span()=> ::everlog_client::__private::returned(#value));
+        }
+        Expr::MethodCall(collect) if collect.method == "collect" && collect.turbofish.is_none() => {
+            let results = &mut *collect.receiver;
+            if matches!(results, Expr::MethodCall(call) if call.method == "into_iter") {
+                *results = parse_quote_spanned!(results.span()=> #results.map(::everlog_client::__private::returned));
+            }
+        }
+        _ => {}
+    }
+}
+
+/// `cx.call(..)`, with or without options behind it.
+fn is_call(future: &Expr) -> bool {
+    match future {
+        Expr::MethodCall(call) if matches!(*call.receiver, Expr::Path(_)) => {
+            CALLS.iter().any(|name| call.method == name)
+        }
+        Expr::MethodCall(option) => is_call(&option.receiver),
+        _ => false,
+    }
+}

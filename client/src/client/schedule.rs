@@ -1,0 +1,311 @@
+//! Workflows that are started again and again.
+
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::time::{Duration, SystemTime};
+
+use everlog_proto::api::common::v1::{Payloads, WorkflowType};
+use everlog_proto::api::enums::v1::ScheduleOverlapPolicy;
+use everlog_proto::api::schedule::v1::{
+    self as wire, BackfillRequest, IntervalSpec, ScheduleAction, SchedulePatch, SchedulePolicies,
+    ScheduleSpec, ScheduleState, TriggerImmediatelyRequest, schedule_action,
+};
+use everlog_proto::api::workflow::v1::NewWorkflowExecutionInfo;
+use everlog_proto::api::workflowservice::v1::{
+    CreateScheduleRequest, DeleteScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse,
+    PatchScheduleRequest,
+};
+
+use super::Client;
+use super::pool::{Plan, rpc};
+use crate::codec::CodecError;
+use crate::error::ClientError;
+use crate::replay::command::to_queue;
+use crate::time::{timestamp_to_system, to_wire};
+
+/// What happens at a time of a schedule while the workflow that it started before is running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum OverlapPolicy {
+    /// Nothing.
+    #[default]
+    Skip,
+    /// Another one is started after it, but never more than one waits for that.
+    BufferOne,
+    /// Another one is started after it, however many wait.
+    BufferAll,
+    /// It is cancelled, and another one is started after it.
+    CancelOther,
+    /// It is terminated, and another one is started.
+    TerminateOther,
+    /// Another one is started beside it.
+    AllowAll,
+}
+
+impl OverlapPolicy {
+    fn to_wire(self) -> i32 {
+        let policy = match self {
+            OverlapPolicy::Skip => ScheduleOverlapPolicy::Skip,
+            OverlapPolicy::BufferOne => ScheduleOverlapPolicy::BufferOne,
+            OverlapPolicy::BufferAll => ScheduleOverlapPolicy::BufferAll,
+            OverlapPolicy::CancelOther => ScheduleOverlapPolicy::CancelOther,
+            OverlapPolicy::TerminateOther => ScheduleOverlapPolicy::TerminateOther,
+            OverlapPolicy::AllowAll => ScheduleOverlapPolicy::AllowAll,
+        };
+        policy as i32
+    }
+}
+
+/// A schedule that is being created; `.await` creates it.
+///
+/// ```
+/// # use everlog_client::{client::OverlapPolicy, prelude::*};
+/// # #[workflow] async fn report(cx: &Cx, region: String) -> Result<()> { drop(region); Ok(()) }
+/// # async fn example(client: &Client) -> std::result::Result<(), ClientError> {
+/// let reports = client.schedule("reports", report, "eu").cron("0 9 * * MON-FRI").zone("Europe/Berlin").await?;
+/// reports.pause("holidays").await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+#[must_use = "nothing is created until it is awaited"]
+pub struct Schedule {
+    client: Client,
+    request: Result<CreateScheduleRequest, CodecError>,
+}
+
+impl Schedule {
+    pub(super) fn new(
+        client: &Client,
+        schedule_id: String,
+        workflow: &str,
+        input: Result<Payloads, CodecError>,
+    ) -> Self {
+        let request = input.map(|input| {
+            let start = NewWorkflowExecutionInfo {
+                workflow_id: schedule_id.clone(),
+                workflow_type: Some(WorkflowType { name: workflow.to_owned() }),
+                task_queue: Some(to_queue(client.queue().to_owned())),
+                input: Some(input),
+                ..Default::default()
+            };
+            CreateScheduleRequest {
+                namespace: client.namespace().to_owned(),
+                schedule_id,
+                schedule: Some(wire::Schedule {
+                    spec: Some(ScheduleSpec::default()),
+                    action: Some(ScheduleAction {
+                        action: Some(schedule_action::Action::StartWorkflow(start)),
+                    }),
+                    policies: Some(SchedulePolicies::default()),
+                    state: Some(ScheduleState::default()),
+                }),
+                identity: client.pool.identity.clone(),
+                request_id: uuid::Uuid::new_v4().to_string(),
+                ..Default::default()
+            }
+        });
+        Self { client: client.clone(), request }
+    }
+
+    /// At these times, such as `"0 9 * * MON-FRI"` or `"@hourly"`. May be said several times.
+    #[doc = example!(r#"client.schedule("rent", order, 500).cron("0 9 * * MON-FRI").await?;"#)]
+    pub fn cron(self, times: impl Into<String>) -> Self {
+        self.spec(|spec| spec.cron_string.push(times.into()))
+    }
+
+    /// After each such time, counted from 1970. May be said several times.
+    #[doc = example!(r#"client.schedule("rent", order, 500).every(15 * MINUTE).await?;"#)]
+    pub fn every(self, interval: Duration) -> Self {
+        self.spec(|spec| spec.interval.push(IntervalSpec { interval: Some(to_wire(interval)), phase: None }))
+    }
+
+    /// The time zone in which the times are meant, such as `"Europe/Berlin"`; UTC if none is given.
+    #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").zone("Asia/Tokyo").await?;"#)]
+    pub fn zone(self, name: impl Into<String>) -> Self {
+        self.spec(|spec| spec.timezone_name = name.into())
+    }
+
+    /// Delays each start by a random time below this, so that many schedules do not start together.
+    #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").jitter(MINUTE).await?;"#)]
+    pub fn jitter(self, longest: Duration) -> Self {
+        self.spec(|spec| spec.jitter = Some(to_wire(longest)))
+    }
+
+    /// What happens while the last one is running.
+    #[doc = example!(
+        r#"client.schedule("rent", order, 500).cron("@daily").overlap(OverlapPolicy::BufferOne).await?;"#
+    )]
+    pub fn overlap(self, policy: OverlapPolicy) -> Self {
+        self.policies(|policies| policies.overlap_policy = policy.to_wire())
+    }
+
+    /// How late a start may be made up for after the cluster was down; a year if nothing is said.
+    #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").catch_up(10 * MINUTE).await?;"#)]
+    pub fn catch_up(self, window: Duration) -> Self {
+        self.policies(|policies| policies.catchup_window = Some(to_wire(window)))
+    }
+
+    /// Stops when a workflow fails, until somebody lets it go on.
+    #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").pause_on_failure().await?;"#)]
+    pub fn pause_on_failure(self) -> Self {
+        self.policies(|policies| policies.pause_on_failure = true)
+    }
+
+    /// The task queue; the client's if none is given.
+    #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").queue("night").await?;"#)]
+    pub fn queue(self, queue: impl Into<String>) -> Self {
+        self.with(|schedule| {
+            let action = schedule.action.as_mut().and_then(|action| action.action.as_mut());
+            if let Some(schedule_action::Action::StartWorkflow(start)) = action {
+                start.task_queue = Some(to_queue(queue.into()));
+            }
+        })
+    }
+
+    fn spec(self, change: impl FnOnce(&mut ScheduleSpec)) -> Self {
+        self.with(|schedule| change(schedule.spec.get_or_insert_default()))
+    }
+
+    fn policies(self, change: impl FnOnce(&mut SchedulePolicies)) -> Self {
+        self.with(|schedule| change(schedule.policies.get_or_insert_default()))
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut wire::Schedule)) -> Self {
+        if let Ok(request) = &mut self.request {
+            change(request.schedule.get_or_insert_default());
+        }
+        self
+    }
+
+    async fn run(self) -> Result<ScheduleHandle, ClientError> {
+        let request = self.request?;
+        let id = request.schedule_id.clone();
+        rpc!(self.client.pool, Plan::quick(), create_schedule, request)?;
+        Ok(ScheduleHandle { client: self.client, id })
+    }
+}
+
+impl IntoFuture for Schedule {
+    type Output = Result<ScheduleHandle, ClientError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+/// A schedule that exists.
+#[derive(Clone)]
+pub struct ScheduleHandle {
+    client: Client,
+    id: String,
+}
+
+/// How a schedule stands.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ScheduleDescription {
+    /// Whether it is paused.
+    pub is_paused: bool,
+    /// Why it was paused, or let go on.
+    pub note: String,
+    /// How many workflows it has started.
+    pub started: u64,
+    /// The ids of those that run.
+    pub running: Vec<String>,
+    /// The next times.
+    pub next: Vec<SystemTime>,
+    /// The answer of the server, for what is not here.
+    pub raw: Box<DescribeScheduleResponse>,
+}
+
+impl ScheduleHandle {
+    pub(super) fn new(client: &Client, id: String) -> Self {
+        Self { client: client.clone(), id }
+    }
+
+    /// The id of the schedule.
+    #[doc = example!(r#"assert_eq!(client.schedule_handle("rent").id(), "rent");"#)]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Stops it, until somebody lets it go on. What runs goes on.
+    #[doc = example!(r#"client.schedule_handle("rent").pause("holidays").await?;"#)]
+    pub async fn pause(&self, why: &str) -> Result<(), ClientError> {
+        self.patch(SchedulePatch { pause: why.to_owned(), ..Default::default() }).await
+    }
+
+    /// Lets it go on.
+    #[doc = example!(r#"client.schedule_handle("rent").unpause("we are back").await?;"#)]
+    pub async fn unpause(&self, why: &str) -> Result<(), ClientError> {
+        self.patch(SchedulePatch { unpause: why.to_owned(), ..Default::default() }).await
+    }
+
+    /// Starts its workflow now.
+    #[doc = example!(r#"client.schedule_handle("rent").trigger().await?;"#)]
+    pub async fn trigger(&self) -> Result<(), ClientError> {
+        let trigger_immediately = Some(TriggerImmediatelyRequest::default());
+        self.patch(SchedulePatch { trigger_immediately, ..Default::default() }).await
+    }
+
+    /// Starts its workflow for each of its times in a span of the past.
+    #[doc = example!(
+        "let now = std::time::SystemTime::now();",
+        r#"client.schedule_handle("rent").backfill(now - 90 * MINUTE, now, OverlapPolicy::BufferAll).await?;"#
+    )]
+    pub async fn backfill(
+        &self,
+        from: SystemTime,
+        to: SystemTime,
+        overlap: OverlapPolicy,
+    ) -> Result<(), ClientError> {
+        let backfill_request = vec![BackfillRequest {
+            start_time: Some(from.into()),
+            end_time: Some(to.into()),
+            overlap_policy: overlap.to_wire(),
+        }];
+        self.patch(SchedulePatch { backfill_request, ..Default::default() }).await
+    }
+
+    /// How it stands.
+    #[doc = example!(r#"let started = client.schedule_handle("rent").describe().await?.started;"#)]
+    pub async fn describe(&self) -> Result<ScheduleDescription, ClientError> {
+        let request = DescribeScheduleRequest {
+            namespace: self.client.namespace().to_owned(),
+            schedule_id: self.id.clone(),
+        };
+        let response = rpc!(self.client.pool, Plan::quick(), describe_schedule, request)?;
+        let state = response.schedule.clone().and_then(|schedule| schedule.state).unwrap_or_default();
+        let info = response.info.clone().unwrap_or_default();
+        Ok(ScheduleDescription {
+            is_paused: state.paused,
+            note: state.notes,
+            started: info.action_count.unsigned_abs(),
+            running: info.running_workflows.into_iter().map(|running| running.workflow_id).collect(),
+            next: info.future_action_times.iter().map(|time| timestamp_to_system(Some(time))).collect(),
+            raw: Box::new(response),
+        })
+    }
+
+    /// Removes it. What runs goes on.
+    #[doc = example!(r#"client.schedule_handle("rent").delete().await?;"#)]
+    pub async fn delete(&self) -> Result<(), ClientError> {
+        let request = DeleteScheduleRequest {
+            namespace: self.client.namespace().to_owned(),
+            schedule_id: self.id.clone(),
+            identity: self.client.pool.identity.clone(),
+        };
+        rpc!(self.client.pool, Plan::quick(), delete_schedule, request).map(drop)
+    }
+
+    async fn patch(&self, patch: SchedulePatch) -> Result<(), ClientError> {
+        let request = PatchScheduleRequest {
+            namespace: self.client.namespace().to_owned(),
+            schedule_id: self.id.clone(),
+            patch: Some(patch),
+            identity: self.client.pool.identity.clone(),
+            request_id: uuid::Uuid::new_v4().to_string(),
+        };
+        rpc!(self.client.pool, Plan::quick(), patch_schedule, request).map(drop)
+    }
+}

@@ -1,0 +1,198 @@
+//! Updates: messages that a workflow answers.
+
+use std::future::{Future, IntoFuture};
+use std::marker::PhantomData;
+use std::pin::Pin;
+
+use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
+use everlog_proto::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
+use everlog_proto::api::errordetails::v1::MultiOperationExecutionFailure;
+use everlog_proto::api::update::v1::{Input, Meta, Outcome, Request, UpdateRef, WaitPolicy, outcome};
+use everlog_proto::api::workflowservice::v1::execute_multi_operation_request::{Operation, operation};
+use everlog_proto::api::workflowservice::v1::execute_multi_operation_response::response;
+use everlog_proto::api::workflowservice::v1::{
+    ExecuteMultiOperationRequest, PollWorkflowExecutionUpdateRequest, StartWorkflowExecutionRequest,
+    UpdateWorkflowExecutionRequest,
+};
+use serde::de::DeserializeOwned;
+use tonic::Code;
+
+use super::Client;
+use super::handle::{LONG_POLL_ATTEMPT, RESULT_SILENCE_MAX};
+use super::pool::{Plan, rpc};
+use super::start::{detail, name_conflict};
+use crate::codec::{self, CodecError};
+use crate::error::{AppError as _, ClientError, Error, UpdateError};
+use crate::{failure, interceptor};
+
+/// An update that is being sent; `.await` sends it and waits for the answer. The update id is made here, so that it can
+/// be repeated and is carried out once.
+#[derive(Clone)]
+#[must_use = "nothing is sent until it is awaited"]
+pub struct Update<T> {
+    client: Client,
+    /// The workflow is started with it.
+    start: Option<StartWorkflowExecutionRequest>,
+    request: Result<UpdateWorkflowExecutionRequest, CodecError>,
+    types: PhantomData<fn() -> T>,
+}
+
+impl<T> Update<T> {
+    pub(super) fn new(
+        client: &Client,
+        workflow: WorkflowExecution,
+        name: &str,
+        args: Result<Payloads, CodecError>,
+    ) -> Self {
+        let request = args.map(|args| UpdateWorkflowExecutionRequest {
+            namespace: client.namespace().to_owned(),
+            workflow_execution: Some(workflow),
+            // The answer of one that is completed in the same workflow task comes along.
+            wait_policy: wait_for(Stage::Accepted),
+            request: Some(Request {
+                meta: Some(Meta {
+                    update_id: uuid::Uuid::new_v4().to_string(),
+                    identity: client.pool.identity.clone(),
+                }),
+                input: Some(Input { name: name.to_owned(), args: Some(args), ..Input::default() }),
+                ..Request::default()
+            }),
+            ..Default::default()
+        });
+        Self { client: client.clone(), start: None, request, types: PhantomData }
+    }
+
+    pub(super) fn with_start(
+        client: &Client,
+        start: Result<StartWorkflowExecutionRequest, CodecError>,
+        name: &str,
+        args: Result<Payloads, CodecError>,
+    ) -> Self {
+        match start {
+            Ok(start) => {
+                let workflow =
+                    WorkflowExecution { workflow_id: start.workflow_id.clone(), run_id: String::new() };
+                Self { start: Some(start), ..Self::new(client, workflow, name, args) }
+            }
+            Err(error) => Self::new(client, WorkflowExecution::default(), name, Err(error)),
+        }
+    }
+
+    /// The update id: of updates with the same id, a run carries out the first, and all get its answer.
+    #[doc = example!(r#"let total: u64 = handle.update("add", 250).id("click-31").await?;"#)]
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        if let Ok(request) = &mut self.request {
+            let meta = request.request.get_or_insert_default().meta.get_or_insert_default();
+            meta.update_id = id.into();
+        }
+        self
+    }
+
+    async fn run(self) -> Result<Outcome, ClientError> {
+        let mut request = self.request?;
+        let mut start = self.start;
+        let interceptors = &self.client.pool.interceptors;
+        start.iter_mut().for_each(|start| interceptors.request(interceptor::Request::Start(start)));
+        interceptors.request(interceptor::Request::Update(&mut request));
+        let plan = Plan::slow(LONG_POLL_ATTEMPT, RESULT_SILENCE_MAX);
+        let pool = &self.client.pool;
+        let update_ref = loop {
+            let response = match start.take() {
+                Some(start) => start_and_update(&self.client, plan, start, request.clone()).await?,
+                None => {
+                    let response = rpc!(pool, plan, update_workflow_execution, request.clone())?;
+                    (response.outcome, response.stage, response.update_ref)
+                }
+            };
+            match response {
+                (Some(outcome), ..) => return Ok(outcome),
+                (None, stage, Some(update_ref)) if stage >= Stage::Accepted as i32 => break update_ref,
+                // No worker has taken it yet. The id makes it the same one when it is sent again.
+                _ => {}
+            }
+        };
+        loop {
+            let request = PollWorkflowExecutionUpdateRequest {
+                namespace: self.client.namespace().to_owned(),
+                update_ref: Some(update_ref.clone()),
+                identity: pool.identity.clone(),
+                wait_policy: wait_for(Stage::Completed),
+            };
+            let response = rpc!(pool, plan, poll_workflow_execution_update, request)?;
+            if let Some(outcome) = response.outcome {
+                return Ok(outcome);
+            }
+        }
+    }
+}
+
+impl<T: DeserializeOwned + 'static> IntoFuture for Update<T> {
+    type Output = Result<T, UpdateError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async {
+            match self.run().await?.value {
+                Some(outcome::Value::Failure(failure)) => {
+                    let failure = failure::remote(&failure);
+                    Err(UpdateError::Failed(
+                        Error::restore(&failure, None).unwrap_or_else(|| Error::new(failure.message)),
+                    ))
+                }
+                Some(outcome::Value::Success(value)) => {
+                    Ok(codec::decode_one(Some(&value)).map_err(ClientError::from)?)
+                }
+                None => Ok(codec::decode_one(None).map_err(ClientError::from)?),
+            }
+        })
+    }
+}
+
+fn wait_for(stage: Stage) -> Option<WaitPolicy> {
+    Some(WaitPolicy { lifecycle_stage: stage as i32 })
+}
+
+async fn start_and_update(
+    client: &Client,
+    plan: Plan,
+    start: StartWorkflowExecutionRequest,
+    update: UpdateWorkflowExecutionRequest,
+) -> Result<(Option<Outcome>, i32, Option<UpdateRef>), ClientError> {
+    let id = start.workflow_id.clone();
+    let operations =
+        [operation::Operation::StartWorkflow(start), operation::Operation::UpdateWorkflow(update)];
+    let request = ExecuteMultiOperationRequest {
+        namespace: client.namespace().to_owned(),
+        operations: operations.map(|operation| Operation { operation: Some(operation) }).into(),
+        resource_id: format!("workflow:{id}"),
+    };
+    let responses = match rpc!(client.pool, plan, execute_multi_operation, request) {
+        Ok(response) => response.responses,
+        Err(error) => return Err(name_conflict(first_refusal(error), id)),
+    };
+    let updated = responses.into_iter().find_map(|response| match response.response {
+        Some(response::Response::UpdateWorkflow(updated)) => Some(updated),
+        _ => None,
+    });
+    let updated = updated.unwrap_or_default();
+    Ok((updated.outcome, updated.stage, updated.update_ref))
+}
+
+/// The refusal of the operation for which the others were not carried out either.
+fn first_refusal(error: ClientError) -> ClientError {
+    let ClientError::Refused(status) = &error else { return error };
+    let statuses = detail::<MultiOperationExecutionFailure>(status).unwrap_or_default().statuses;
+    let refused = |code: i32| !matches!(Code::from_i32(code), Code::Ok | Code::Aborted);
+    match statuses.into_iter().find(|status| refused(status.code)) {
+        Some(refusal) => {
+            let details = everlog_proto::rpc::Status {
+                code: refusal.code,
+                message: refusal.message.clone(),
+                details: refusal.details,
+            };
+            let details = prost::Message::encode_to_vec(&details).into();
+            tonic::Status::with_details(Code::from_i32(refusal.code), refusal.message, details).into()
+        }
+        None => error,
+    }
+}

@@ -1,0 +1,180 @@
+//! Protobuf messages as values.
+//!
+//! All values pass through serde, so a message does as well: as an envelope with its type and its bytes. An envelope
+//! that is a whole value becomes the payload that the official SDKs know; inside another value it stays JSON.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::{Message, Name};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+
+use super::{CodecError, ENCODING, JSON_PROTOBUF, Payload, Payloads, encoding};
+
+pub(super) const BINARY: &[u8] = b"binary/protobuf";
+const MESSAGE_TYPE: &str = "messageType";
+/// Messages that lie deeper are compared as bytes.
+const LEVELS_MAX: u8 = 32;
+const ENVELOPE_BEGINS: &[u8] = br#"{"$protobuf":"#;
+
+/// A message of `prost` as an argument, a result, a message or a heartbeat. It travels as `binary/protobuf`, which the
+/// official SDKs read. Generate its type with `enable_type_names()`: a payload of another type is refused.
+///
+/// ```
+/// use everlog_client::{api::common::v1::WorkflowType, codec::Protobuf, prelude::*};
+///
+/// #[activity(start_to_close = "5s")]
+/// async fn name_of(kind: Protobuf<WorkflowType>) -> Result<String> {
+///     Ok(kind.0.name)
+/// }
+/// ```
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Protobuf<M>(pub M);
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Envelope {
+    #[serde(rename = "$protobuf")]
+    message_type: String,
+    base64: String,
+}
+
+impl<M: Message + Name> Serialize for Protobuf<M> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Envelope { message_type: M::full_name(), base64: STANDARD.encode(self.0.encode_to_vec()) }
+            .serialize(serializer)
+    }
+}
+
+impl<'de, M: Message + Name + Default> Deserialize<'de> for Protobuf<M> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let Envelope { message_type, base64 } = Envelope::deserialize(deserializer)?;
+        // A sender may leave the type out.
+        if !message_type.is_empty() && message_type != M::full_name() {
+            return Err(D::Error::custom(format!(
+                "the message is a {message_type}, not a {}",
+                M::full_name()
+            )));
+        }
+        let bytes = STANDARD.decode(base64).map_err(D::Error::custom)?;
+        M::decode(bytes.as_slice()).map(Protobuf).map_err(D::Error::custom)
+    }
+}
+
+/// The payload of a value whose JSON is an envelope.
+pub(super) fn to_payload(json: &[u8]) -> Option<Payload> {
+    if !json.starts_with(ENVELOPE_BEGINS) {
+        return None;
+    }
+    let Envelope { message_type, base64 } = serde_json::from_slice(json).ok()?;
+    let metadata = [(ENCODING.into(), BINARY.to_vec()), (MESSAGE_TYPE.into(), message_type.into_bytes())];
+    Some(Payload { metadata: metadata.into(), data: STANDARD.decode(base64).ok()?, ..Payload::default() })
+}
+
+/// A message in the JSON that Protobuf defines for it.
+pub(crate) fn of_json(message_type: &str, json: &Value) -> Result<Payloads, CodecError> {
+    let metadata = [(ENCODING.into(), JSON_PROTOBUF.to_vec()), (MESSAGE_TYPE.into(), message_type.into())];
+    Ok(Payloads { payloads: vec![Payload { metadata: metadata.into(), ..super::encode(json)? }] })
+}
+
+/// The envelope of a binary payload.
+pub(super) fn to_json(payload: &Payload) -> Vec<u8> {
+    let message_type =
+        payload.metadata.get(MESSAGE_TYPE).map(|name| String::from_utf8_lossy(name).into_owned());
+    let envelope =
+        Envelope { message_type: message_type.unwrap_or_default(), base64: STANDARD.encode(&payload.data) };
+    serde_json::to_vec(&envelope).unwrap_or_default()
+}
+
+/// The JSON of a payload, for a replay to compare. A message is an object of its fields' numbers.
+pub(crate) fn comparable(payload: &Payload) -> Option<Value> {
+    let json = if encoding(payload) == BINARY { &to_json(payload) } else { &payload.data };
+    let mut value = serde_json::from_slice(json).ok()?;
+    open_envelopes(&mut value);
+    Some(value)
+}
+
+fn open_envelopes(value: &mut Value) {
+    let envelope = value.as_object().and_then(|_| Envelope::deserialize(&*value).ok());
+    match (envelope.and_then(|it| fields(&STANDARD.decode(it.base64).ok()?, LEVELS_MAX)), value) {
+        (Some(message), value) => *value = message,
+        (None, Value::Array(items)) => items.iter_mut().for_each(open_envelopes),
+        (None, Value::Object(fields)) => fields.values_mut().for_each(open_envelopes),
+        (None, _) => {}
+    }
+}
+
+/// The values of each field, if these bytes can be a message. The entries of a map are written in any order, so
+/// whatever looks like them is sorted.
+fn fields(mut bytes: &[u8], levels: u8) -> Option<Value> {
+    let below = levels.checked_sub(1)?;
+    let mut all = BTreeMap::<String, Vec<Value>>::new();
+    while !bytes.is_empty() {
+        let (number, kind) = decode_key(&mut bytes).ok()?;
+        let value = match kind {
+            WireType::Varint => decode_varint(&mut bytes).ok()?.into(),
+            WireType::ThirtyTwoBit => bytes.split_off(..4)?.into(),
+            WireType::SixtyFourBit => bytes.split_off(..8)?.into(),
+            WireType::LengthDelimited => {
+                let length = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
+                let inner = bytes.split_off(..length)?;
+                fields(inner, below).unwrap_or_else(|| STANDARD.encode(inner).into())
+            }
+            WireType::StartGroup | WireType::EndGroup => return None,
+        };
+        all.entry(number.to_string()).or_default().push(value);
+    }
+    let is_entry =
+        |value: &Value| value.as_object().is_some_and(|it| it.keys().all(|key| key == "1" || key == "2"));
+    for values in all.values_mut().filter(|values| values.len() > 1 && values.iter().all(is_entry)) {
+        values.sort_by_cached_key(Value::to_string);
+    }
+    Some(all.into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_proto::api::common::v1::{ActivityType, Memo, WorkflowExecution, WorkflowType};
+
+    use super::*;
+    use crate::codec::{decode, encode};
+
+    fn order() -> Protobuf<WorkflowType> {
+        Protobuf(WorkflowType { name: "order".into() })
+    }
+
+    #[test]
+    fn a_message_is_its_own_bytes_with_its_type() {
+        let payload = encode(&order()).unwrap();
+        assert_eq!((encoding(&payload), payload.data.as_slice()), (BINARY, &b"\n\x05order"[..]));
+        assert_eq!(payload.metadata[MESSAGE_TYPE], b"temporal.api.common.v1.WorkflowType");
+        assert_eq!(decode::<Protobuf<WorkflowType>>(&payload).unwrap(), order());
+        let error = decode::<Protobuf<ActivityType>>(&payload).unwrap_err();
+        assert!(error.to_string().contains("not a temporal.api.common.v1.ActivityType"), "{error}");
+    }
+
+    #[test]
+    fn a_message_may_be_part_of_a_value() {
+        assert_eq!(decode::<Vec<Protobuf<WorkflowType>>>(&encode(&[order()]).unwrap()).unwrap(), [order()]);
+    }
+
+    #[test]
+    fn the_order_of_a_map_is_no_difference() {
+        let memo = |keys: u8| {
+            Protobuf(Memo { fields: (0..keys).map(|key| (key.to_string(), Payload::default())).collect() })
+        };
+        let alone = |keys| comparable(&encode(&memo(keys)).unwrap());
+        let inside = |keys| comparable(&encode(&[memo(keys)]).unwrap());
+        assert_eq!((alone(30), inside(30)), (alone(30), inside(30)));
+        assert!(alone(30) != alone(29) && inside(30) != inside(29));
+        let run =
+            |id: &str, run: &str| Protobuf(WorkflowExecution { workflow_id: id.into(), run_id: run.into() });
+        let [there, back] =
+            [run("alice", "bob"), run("bob", "alice")].map(|it| comparable(&encode(&it).unwrap()));
+        assert_ne!(there, back);
+    }
+}

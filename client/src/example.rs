@@ -1,0 +1,20 @@
+//! The frame around the examples in the documentation.
+
+/// An example, a line for each argument. It is compiled among the names that all examples share.
+macro_rules! example {
+    ($($line:literal),+) => {
+        concat!(
+            "\n# Example\n```no_run\n",
+            "# use everlog_client::{Random, client::*, codec, prelude::*, replay::*, worker::Registry};\n",
+            "# const MINUTE: Duration = Duration::from_secs(60);\n",
+            "# #[activity(start_to_close = \"5s\")] async fn charge(cents: u64) -> Result<u64> { Ok(cents) }\n",
+            "# #[workflow] async fn order(cx: &Cx, cents: u64) -> Result<u64> { Ok(cents) }\n",
+            "# async fn example(cx: &Cx, acx: &Acx, client: Client, handle: Handle<u64, Error>, worker: Worker,\n",
+            "#     registry: Registry, address: &str, token: String) -> Result<()> {\n",
+            $($line, "\n",)+
+            "# Ok(()) }\n```"
+        )
+    };
+}
+
+pub(crate) use example;

@@ -1,0 +1,151 @@
+//! Markers: the events that a worker writes for its own replays.
+//!
+//! Patches and local activities have the names and details that the official SDKs on the Rust core give them.
+
+use everlog_proto::api::command::v1::RecordMarkerCommandAttributes;
+use everlog_proto::api::common::v1::{Payload, Payloads};
+use everlog_proto::api::failure::v1::Failure;
+use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_proto::api::history::v1::history_event::Attributes;
+use serde::{Deserialize, Serialize};
+
+use super::seq::{Seq, Series};
+use super::state::LocalCall;
+use crate::codec::{self, CodecError};
+
+const PATCH: &str = "core_patch";
+const LOCAL: &str = "core_local_activity";
+const VALUE: &str = "everlog_value";
+
+const PATCH_DETAIL: &str = "patch-data";
+/// The detail that names the call.
+const DATA_DETAIL: &str = "data";
+const RESULT_DETAIL: &str = "result";
+/// The official SDKs neither write nor read this one.
+const INPUT_DETAIL: &str = "input";
+
+/// A marker in a history.
+#[derive(Debug)]
+pub(super) enum Marker<'a> {
+    Patch {
+        id: String,
+        deprecated: bool,
+    },
+    Value {
+        seq: Seq,
+        name: String,
+        value: &'a Payload,
+    },
+    Local {
+        seq: Seq,
+        name: String,
+        attempt: u32,
+        input: Option<&'a Payloads>,
+        result: Result<Option<&'a Payloads>, &'a Failure>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+struct PatchData {
+    id: String,
+    deprecated: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ValueData {
+    seq: u64,
+    name: String,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct LocalData {
+    seq: u64,
+    attempt: u32,
+    activity_id: String,
+    activity_type: String,
+    // The official SDKs demand these fields, and take `null`.
+    #[serde(skip_deserializing)]
+    complete_time: (),
+    #[serde(skip_deserializing)]
+    backoff: (),
+    #[serde(skip_deserializing)]
+    original_schedule_time: (),
+}
+
+/// The marker that an event records, if it is one that this crate knows.
+pub(super) fn read(event: &HistoryEvent) -> Option<Marker<'_>> {
+    let Some(Attributes::MarkerRecordedEventAttributes(marker)) = &event.attributes else { return None };
+    let detail = |name| marker.details.get(name);
+    match marker.marker_name.as_str() {
+        PATCH => {
+            let PatchData { id, deprecated } = codec::decode_one(detail(PATCH_DETAIL)).ok()?;
+            Some(Marker::Patch { id, deprecated })
+        }
+        VALUE => {
+            let ValueData { seq, name } = codec::decode_one(detail(DATA_DETAIL)).ok()?;
+            let value = detail(RESULT_DETAIL)?.payloads.first()?;
+            Some(Marker::Value { seq: Series::Value.at(seq), name, value })
+        }
+        LOCAL => {
+            let data: LocalData = codec::decode_one(detail(DATA_DETAIL)).ok()?;
+            Some(Marker::Local {
+                seq: Series::Activity.at(data.seq),
+                name: data.activity_type,
+                attempt: data.attempt,
+                input: detail(INPUT_DETAIL),
+                result: marker.failure.as_ref().map_or(Ok(detail(RESULT_DETAIL)), Err),
+            })
+        }
+        _ => None,
+    }
+}
+
+type Written = Result<RecordMarkerCommandAttributes, CodecError>;
+
+pub(super) fn patch(id: String, deprecated: bool) -> Written {
+    Ok(write(PATCH, [(PATCH_DETAIL, codec::encode_clear(&PatchData { id, deprecated })?)]))
+}
+
+pub(super) fn value(seq: Seq, name: String, value: Payload) -> Written {
+    let data = codec::encode_clear(&ValueData { seq: seq.number, name })?;
+    Ok(write(VALUE, [(DATA_DETAIL, data), (RESULT_DETAIL, Payloads { payloads: vec![value] })]))
+}
+
+pub(super) fn local(
+    seq: Seq,
+    call: LocalCall,
+    attempt: u32,
+    result: Result<Option<Payloads>, Box<Failure>>,
+) -> Written {
+    let data = LocalData {
+        seq: seq.number,
+        attempt,
+        activity_id: seq.to_string(),
+        activity_type: call.name,
+        ..LocalData::default()
+    };
+    let mut marker = write(LOCAL, [(DATA_DETAIL, codec::encode_clear(&data)?), (INPUT_DETAIL, call.input)]);
+    match result {
+        Ok(value) => marker.details.extend(value.map(|value| (RESULT_DETAIL.to_owned(), value))),
+        Err(failure) => marker.failure = Some(*failure),
+    }
+    Ok(marker)
+}
+
+fn write<const N: usize>(name: &str, details: [(&str, Payloads); N]) -> RecordMarkerCommandAttributes {
+    RecordMarkerCommandAttributes {
+        marker_name: name.to_owned(),
+        details: details.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+        ..Default::default()
+    }
+}
+
+impl std::fmt::Display for Marker<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Marker::Patch { id, .. } => write!(f, "patch {id:?}"),
+            Marker::Value { seq, name, .. } => write!(f, "value {name:?}, id {seq}"),
+            Marker::Local { seq, name, .. } => write!(f, "local activity {name}, id {seq}"),
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Nexus operations that a worker carries out for others.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use everlog_proto::api::common::v1::Payload;
+use everlog_proto::api::nexus::v1::{
+    self as nexus, CancelOperationResponse, HandlerError, Response, StartOperationRequest,
+    StartOperationResponse, UnsuccessfulOperationError, request, response, start_operation_response,
+};
+use everlog_proto::api::workflowservice::v1::{
+    PollNexusTaskQueueResponse, RespondNexusTaskCompletedRequest, RespondNexusTaskFailedRequest,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::shared::Shared;
+use crate::client::{Client, Plan, rpc};
+use crate::codec::{self, Argument};
+use crate::error::{AppError, ClientError, Error};
+use crate::failure;
+use crate::workflow::Workflow;
+
+/// For a request that does not say how long its caller waits.
+const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
+
+/// An operation, its types forgotten.
+pub(crate) type Operation = dyn Fn(Client, StartOperationRequest) -> Starting + Send + Sync;
+type Starting = Pin<Box<dyn Future<Output = Result<Started, Error>> + Send>>;
+
+/// How far an operation is when its start is answered.
+pub(crate) enum Started {
+    Done(Payload),
+    /// A workflow with this id carries it out.
+    Running(String),
+}
+
+/// What an operation that a workflow carries out is known by, in the form of the official SDKs.
+#[derive(Serialize, Deserialize)]
+struct Token {
+    /// The kind of the token: a workflow.
+    t: u8,
+    ns: String,
+    wid: String,
+}
+
+/// An operation that is finished when its handler returns.
+pub(super) fn immediate<In, Out, F>(
+    handle: impl Fn(Client, In) -> F + Send + Sync + 'static,
+) -> Arc<Operation>
+where
+    In: DeserializeOwned,
+    Out: Serialize,
+    F: Future<Output = Result<Out, Error>> + Send + 'static,
+{
+    Arc::new(move |client, start| {
+        let handled = codec::decode(&start.payload.unwrap_or_default()).map(|input| handle(client, input));
+        Box::pin(async move {
+            let output = handled.map_err(unreadable)?.await?;
+            Ok(Started::Done(codec::encode(&output)?))
+        })
+    })
+}
+
+/// An operation that a workflow carries out. Its input names the workflow, so that a repeated request finds it.
+pub(super) fn by_workflow<W: Workflow>(
+    id: impl Fn(&W::Input) -> String + Send + Sync + 'static,
+) -> Arc<Operation>
+where
+    W::Input: DeserializeOwned + Send + Sync,
+{
+    Arc::new(move |client, start| {
+        let input: Result<W::Input, _> = codec::decode(start.payload.as_ref().unwrap_or(&Payload::default()));
+        let begun = input.map(|input| {
+            let id = id(&input);
+            let token = to_token(&client, &id);
+            let begun = client.start_encoded(W::NAME, input.with(W::encode)).id(&id);
+            (id, begun.answering(start, token))
+        });
+        Box::pin(async move {
+            let (id, begun) = begun.map_err(unreadable)?;
+            match begun.await {
+                Ok(_) => Ok(Started::Running(id)),
+                // Another request has started it. To try again would do its work a second time when it has ended.
+                Err(error @ ClientError::AlreadyStarted { .. }) => {
+                    Err(Error::permanent(error.to_string()).with_kind("AlreadyStarted"))
+                }
+                Err(error) => Err(error.into()),
+            }
+        })
+    })
+}
+
+fn unreadable(error: codec::CodecError) -> Error {
+    Error::permanent(error.to_string()).with_kind("Codec")
+}
+
+fn to_token(client: &Client, workflow_id: &str) -> String {
+    let token = Token { t: 1, ns: client.namespace().to_owned(), wid: workflow_id.to_owned() };
+    URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())
+}
+
+pub(super) async fn handle(
+    shared: Arc<Shared>,
+    polled: PollNexusTaskQueueResponse,
+    slot: OwnedSemaphorePermit,
+) {
+    let request = polled.request.unwrap_or_default();
+    let takes_failures = request.capabilities.is_some_and(|can| can.temporal_failure_responses);
+    let timeout = request.header.iter().find_map(|(name, value)| request_timeout(name, value));
+    let handling = async {
+        match request.variant {
+            Some(request::Variant::StartOperation(start)) => begin(&shared, start, takes_failures).await,
+            Some(request::Variant::CancelOperation(cancel)) => stop(&shared, &cancel.operation_token).await,
+            None => Err(refusal("NOT_IMPLEMENTED", "this worker does not know such a request")),
+        }
+    };
+    // Nobody waits for the answer any more, and the next attempt needs a slot too.
+    let Ok(outcome) = tokio::time::timeout(timeout.unwrap_or(REQUEST_TIMEOUT_DEFAULT), handling).await else {
+        tracing::warn!("the handler of a Nexus operation did not answer in time");
+        return;
+    };
+    let identity = shared.client.pool.identity.clone();
+    let namespace = shared.client.namespace().to_owned();
+    let (pool, task_token) = (&shared.client.pool, polled.task_token);
+    let reported = match outcome {
+        Ok(response) => {
+            let response = Some(Response { variant: Some(response) });
+            let request = RespondNexusTaskCompletedRequest {
+                namespace,
+                identity,
+                task_token,
+                response,
+                ..Default::default()
+            };
+            rpc!(pool, Plan::quick(), respond_nexus_task_completed, request).map(drop)
+        }
+        Err(error) => {
+            #[expect(deprecated, reason = "its successor is not understood by older servers")]
+            let request = RespondNexusTaskFailedRequest {
+                namespace,
+                identity,
+                task_token,
+                error: Some(error),
+                ..Default::default()
+            };
+            rpc!(pool, Plan::quick(), respond_nexus_task_failed, request).map(drop)
+        }
+    };
+    if let Err(error) = reported {
+        tracing::debug!(%error, "the answer of a Nexus operation was not accepted");
+    }
+    drop(slot);
+}
+
+/// The time for a request, if this field of its header tells it: `9500ms` or `9.5s`.
+fn request_timeout(name: &str, value: &str) -> Option<Duration> {
+    let value = name.eq_ignore_ascii_case("request-timeout").then_some(value)?.strip_suffix('s')?;
+    let (number, per_second) = value.strip_suffix('m').map_or((value, 1.0), |number| (number, 1e3));
+    Duration::try_from_secs_f64(number.parse::<f64>().ok()? / per_second).ok()
+}
+
+async fn begin(
+    shared: &Shared,
+    start: StartOperationRequest,
+    takes_failures: bool,
+) -> Result<response::Variant, HandlerError> {
+    let Some(operation) = shared.registry.find_operation(&start.service, &start.operation) else {
+        let what = format!("no operation {:?} of {:?} is registered", start.operation, start.service);
+        return Err(refusal("NOT_FOUND", &what));
+    };
+    let in_clear = |error: &Error| shared.client.pool.codecs.in_clear(&error.to_string());
+    let variant = match operation(shared.client.on_queue(&shared.queue), start).await {
+        Ok(Started::Done(payload)) => {
+            let done = start_operation_response::Sync { payload: Some(payload), ..Default::default() };
+            start_operation_response::Variant::SyncSuccess(done)
+        }
+        Ok(Started::Running(id)) => {
+            let operation_token = to_token(&shared.client, &id);
+            let running = start_operation_response::Async { operation_token, ..Default::default() };
+            start_operation_response::Variant::AsyncSuccess(running)
+        }
+        // The cluster tries again.
+        Err(error) if error.retryable() => return Err(refusal("INTERNAL", &in_clear(&error))),
+        Err(error) if takes_failures => start_operation_response::Variant::Failure(failure::of_error(&error)),
+        Err(error) => failed(&error, in_clear(&error)),
+    };
+    Ok(response::Variant::StartOperation(StartOperationResponse { variant: Some(variant) }))
+}
+
+/// The error of an operation for older servers, with its type in a form that they turn into a failure again.
+#[expect(deprecated, reason = "its successor is not understood by older servers")]
+fn failed(error: &Error, message: String) -> start_operation_response::Variant {
+    let info = serde_json::json!({
+        "applicationFailureInfo": { "type": error.kind(), "nonRetryable": true },
+    });
+    start_operation_response::Variant::OperationError(UnsuccessfulOperationError {
+        operation_state: "failed".into(),
+        failure: Some(nexus::Failure {
+            message,
+            metadata: [("type".to_owned(), "temporal.api.failure.v1.Failure".to_owned())].into(),
+            details: info.to_string().into_bytes(),
+            ..Default::default()
+        }),
+    })
+}
+
+async fn stop(shared: &Shared, token: &str) -> Result<response::Variant, HandlerError> {
+    let token =
+        URL_SAFE_NO_PAD.decode(token).ok().and_then(|token| serde_json::from_slice::<Token>(&token).ok());
+    let Some(token) = token.filter(|token| token.ns == shared.client.namespace()) else {
+        return Err(refusal("BAD_REQUEST", "not a token of this worker's operations"));
+    };
+    match shared.client.handle_untyped(token.wid).cancel().await {
+        // What has ended need not be stopped.
+        Ok(()) | Err(ClientError::NotFound(_)) => {
+            Ok(response::Variant::CancelOperation(CancelOperationResponse {}))
+        }
+        Err(error) => Err(refusal("INTERNAL", &error.to_string())),
+    }
+}
+
+fn refusal(kind: &str, message: &str) -> HandlerError {
+    let failure = Some(nexus::Failure { message: message.to_owned(), ..Default::default() });
+    HandlerError { error_type: kind.to_owned(), failure, ..Default::default() }
+}

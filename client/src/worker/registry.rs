@@ -1,0 +1,112 @@
+//! What a worker can run.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use everlog_proto::api::enums::v1::TaskQueueType;
+
+use super::operations::Operation;
+use crate::activity::{self, Activity, Acx, Deps};
+use crate::replay::run;
+use crate::workflow::{self, Workflow};
+
+/// The workflows and activities of a worker, and what activities need. Cheap to clone; a worker that runs sees what is
+/// added, and has the later one of two with the same name. Most programs register with the [`Worker`](super::Worker).
+#[derive(Clone, Default)]
+pub struct Registry(Arc<RwLock<Known>>);
+
+#[derive(Default)]
+struct Known {
+    workflows: HashMap<&'static str, Arc<run::Definition>>,
+    activities: HashMap<&'static str, Arc<activity::Definition>>,
+    /// By service and name.
+    operations: HashMap<(String, String), Arc<Operation>>,
+    deps: Arc<Deps>,
+}
+
+impl Registry {
+    /// One that knows nothing yet.
+    #[doc = example!("let registry = everlog_client::worker::Registry::new();")]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a workflow. False if there was one of its name.
+    #[doc = example!("registry.workflow(order);")]
+    pub fn workflow<W: Workflow>(&self, _: impl FnOnce() -> W) -> bool {
+        self.change(|known| known.workflows.insert(W::NAME, Arc::new(workflow::definition::<W>())).is_none())
+    }
+
+    /// Adds an activity. False if there was one of its name.
+    #[doc = example!("registry.activity(charge);")]
+    pub fn activity<A: Activity>(&self, _: impl FnOnce() -> A) -> bool {
+        self.change(|known| known.activities.insert(A::NAME, Arc::new(activity::definition::<A>())).is_none())
+    }
+
+    /// Adds an activity with another body than its own. False if there was one of its name.
+    #[doc = example!("registry.mock(charge, |_, cents| async move { Ok(cents) });")]
+    pub fn mock<A: Activity, F>(
+        &self,
+        _: impl FnOnce() -> A,
+        body: impl Fn(Acx, A::Input) -> F + Send + Sync + 'static,
+    ) -> bool
+    where
+        F: Future<Output = Result<A::Output, A::Error>> + Send + 'static,
+    {
+        let definition = Arc::new(activity::definition_with::<A, F>(body));
+        self.change(|known| known.activities.insert(A::NAME, definition).is_none())
+    }
+
+    /// Adds a Nexus operation. False if there was one of its name.
+    pub(super) fn operation(&self, service: &str, name: &str, operation: Arc<Operation>) -> bool {
+        let key = (service.to_owned(), name.to_owned());
+        self.change(|known| known.operations.insert(key, operation).is_none())
+    }
+
+    pub(super) fn find_operation(&self, service: &str, name: &str) -> Option<Arc<Operation>> {
+        self.read(|known| known.operations.get(&(service.to_owned(), name.to_owned())).cloned())
+    }
+
+    /// Adds something that activities need. False if there was one of its type.
+    #[doc = example!("registry.dep(client.clone());")]
+    pub fn dep<T: Send + Sync + 'static>(&self, value: T) -> bool {
+        self.change(|known| Arc::make_mut(&mut known.deps).insert(value))
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Known) -> T) -> T {
+        change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&Known) -> T) -> T {
+        read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn all_workflows(&self) -> HashMap<&'static str, Arc<run::Definition>> {
+        self.read(|known| known.workflows.clone())
+    }
+
+    pub(super) fn find_workflow(&self, name: &str) -> Option<Arc<run::Definition>> {
+        self.read(|known| known.workflows.get(name).cloned())
+    }
+
+    pub(super) fn find_activity(&self, name: &str) -> Option<Arc<activity::Definition>> {
+        self.read(|known| known.activities.get(name).cloned())
+    }
+
+    pub(super) fn deps(&self) -> Arc<Deps> {
+        self.read(|known| Arc::clone(&known.deps))
+    }
+
+    /// The kinds of tasks for which there is something.
+    pub(super) fn kinds(&self) -> Vec<TaskQueueType> {
+        self.read(|known| {
+            let kinds = [
+                (TaskQueueType::Workflow, known.workflows.is_empty()),
+                (TaskQueueType::Activity, known.activities.is_empty()),
+                (TaskQueueType::Nexus, known.operations.is_empty()),
+            ];
+            kinds.into_iter().filter(|(_, is_empty)| !is_empty).map(|(kind, _)| kind).collect()
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! How many polls wait at one queue.
+//!
+//! The server sees the backlog, so it advises with each task: one more, or one less. A poll that ends empty was one too
+//! many, and a server that is overloaded gets half of them.
+
+use tokio::sync::watch;
+
+/// More polls of one queue gain nothing.
+const POLLS_MAX: usize = 64;
+
+pub(super) struct Scaling {
+    wanted: watch::Sender<usize>,
+    min: usize,
+    pub(super) max: usize,
+}
+
+impl Scaling {
+    /// From `min` upwards, unless it is `fixed`. A poll holds a slot while it waits, so half of the slots stay free for
+    /// the other queue, or for tasks that come with the answer to a report.
+    pub(super) fn new(min: usize, fixed: Option<usize>, slots: usize) -> Self {
+        let max = fixed.unwrap_or(POLLS_MAX).min(slots / 2).max(1);
+        let min = fixed.unwrap_or(min).clamp(1, max);
+        Self { wanted: watch::Sender::new(min), min, max }
+    }
+
+    /// Returns when the poller with this number, from 0, is wanted.
+    pub(super) async fn wants(&self, poller: usize) {
+        if poller >= self.min {
+            // The sender lives in `self`, so the wait cannot fail.
+            let _ = self.wanted.subscribe().wait_for(|wanted| poller < *wanted).await;
+        }
+    }
+
+    pub(super) fn advise(&self, more: i32) {
+        self.change(|wanted| wanted.saturating_add_signed(more as isize));
+    }
+
+    pub(super) fn halve(&self) {
+        self.change(|wanted| wanted / 2);
+    }
+
+    fn change(&self, change: impl FnOnce(usize) -> usize) {
+        self.wanted.send_if_modified(|wanted| {
+            let next = change(*wanted).clamp(self.min, self.max);
+            std::mem::replace(wanted, next) < next
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn polls(scaling: &Scaling) -> usize {
+        (0..100).filter(|poller| scaling.wants(*poller).now_or_never().is_some()).count()
+    }
+
+    #[test]
+    fn polls_follow_the_advice_within_their_bounds() {
+        let scaling = Scaling::new(2, None, 20);
+        let mut third = Box::pin(scaling.wants(2));
+        assert_eq!((polls(&scaling), third.as_mut().now_or_never()), (2, None));
+        scaling.advise(1);
+        assert_eq!((polls(&scaling), third.now_or_never()), (3, Some(())));
+        scaling.advise(i32::MAX);
+        assert_eq!(polls(&scaling), 10);
+        scaling.halve();
+        assert_eq!(polls(&scaling), 5);
+        scaling.advise(i32::MIN);
+        assert_eq!(polls(&scaling), 2);
+    }
+
+    #[test]
+    fn a_fixed_number_stays_and_one_slot_has_one_poll() {
+        let scaling = Scaling::new(2, Some(7), 100);
+        for more in [5, -20] {
+            scaling.advise(more);
+            assert_eq!(polls(&scaling), 7);
+        }
+        assert_eq!(polls(&Scaling::new(5, None, 1)), 1);
+    }
+}

@@ -1,0 +1,90 @@
+//! The outcome of something that a workflow asked for.
+
+use std::future::Future;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use serde::de::DeserializeOwned;
+
+use super::Cx;
+use crate::codec::{self, CodecError};
+use crate::error::{AppError, CallError, RemoteError};
+use crate::failure;
+use crate::replay::command::Command;
+use crate::replay::state::{Resolution, RunState, Ticket};
+
+/// A durable future with a value. Whoever drops it unfinished gives it up.
+pub(super) struct Awaited<Out, E> {
+    pub(super) state: Rc<RunState>,
+    /// None if the input could not be encoded.
+    pub(super) ticket: Result<Ticket, CodecError>,
+    settled: bool,
+    types: PhantomData<fn() -> (Out, E)>,
+}
+
+impl<Out, E> Awaited<Out, E> {
+    pub(super) fn new(cx: &Cx, ticket: Result<Ticket, CodecError>) -> Self {
+        Self { state: Rc::clone(&cx.state), ticket, settled: false, types: PhantomData }
+    }
+
+    /// Changes the command, which has not been sent yet.
+    pub(super) fn configure(&self, change: impl FnOnce(&mut Command)) {
+        if let Ok(ticket) = self.ticket {
+            self.state.configure(ticket, change);
+        }
+    }
+
+    pub(super) fn detach(mut self) {
+        self.settled = true;
+        if let Ok(ticket) = self.ticket {
+            self.state.detach(ticket);
+        }
+    }
+}
+
+impl<Out: DeserializeOwned, E: AppError> Future for Awaited<Out, E> {
+    type Output = Result<Out, CallError<E>>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let ticket = match &self.ticket {
+            Ok(ticket) => *ticket,
+            Err(error) => return Poll::Ready(Err(CallError::Other(codec_error(error)))),
+        };
+        let Poll::Ready(resolution) = self.state.poll_slot(ticket, context.waker()) else {
+            return Poll::Pending;
+        };
+        self.settled = true;
+        Poll::Ready(match resolution {
+            Ok(resolution) => outcome(resolution),
+            Err(_) => Err(CallError::Cancelled),
+        })
+    }
+}
+
+impl<Out, E> Drop for Awaited<Out, E> {
+    fn drop(&mut self) {
+        if !self.settled
+            && let Ok(ticket) = self.ticket
+        {
+            self.state.abandon(ticket);
+        }
+    }
+}
+
+/// What a resolution means to the caller.
+fn outcome<Out: DeserializeOwned, E: AppError>(resolution: Resolution) -> Result<Out, CallError<E>> {
+    match resolution {
+        Resolution::Completed(result) => {
+            codec::decode_one(result.as_ref()).map_err(|error| CallError::Other(codec_error(&error)))
+        }
+        Resolution::Failed(failure) => Err(failure::to_call_error(failure.as_deref())),
+        Resolution::Refused(error) => Err(CallError::Other(*error)),
+        Resolution::Cancelled | Resolution::Fired => Err(CallError::Cancelled),
+    }
+}
+
+fn codec_error(error: &CodecError) -> RemoteError {
+    RemoteError { kind: "Codec".into(), message: error.to_string(), retryable: false, cause: None }
+}

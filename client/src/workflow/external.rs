@@ -1,0 +1,98 @@
+//! Other workflows, from within one.
+
+use std::future::Future;
+use std::panic::Location;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use serde::Serialize;
+
+use super::awaited::Awaited;
+use super::{Cx, INBOX_SIGNAL};
+use crate::codec;
+use crate::error::{CallError, Error};
+use crate::replay::command::{Command, SignalExternal, Target};
+use crate::replay::seq::Series;
+
+/// Another workflow of the namespace, by its id.
+pub struct External<'a> {
+    cx: &'a Cx,
+    target: Target,
+}
+
+impl<'a> External<'a> {
+    pub(super) fn new(cx: &'a Cx, workflow_id: String) -> Self {
+        Self { cx, target: Target { workflow_id, run_id: String::new() } }
+    }
+
+    /// Means this run, and not the current one.
+    #[doc = example!(
+        r#"# let run_id = "";"#,
+        r#"cx.workflow("order-7").run(run_id).cancel().await?;"#
+    )]
+    pub fn run(mut self, run_id: impl Into<String>) -> Self {
+        self.target.run_id = run_id.into();
+        self
+    }
+
+    /// Sends a message to its inbox.
+    #[doc = example!(r#"cx.workflow("order-7").send("stop").await?;"#)]
+    #[track_caller]
+    pub fn send(&self, message: impl Serialize) -> Sent {
+        self.signal(INBOX_SIGNAL, message)
+    }
+
+    /// Sends a named signal.
+    #[doc = example!(r#"cx.workflow("order-7").signal("discount", 10).await?;"#)]
+    #[track_caller]
+    pub fn signal(&self, name: &str, message: impl Serialize) -> Sent {
+        let (at, target) = (Location::caller(), self.target.clone());
+        let signal = |input| {
+            self.cx.state.begin(
+                Series::Other,
+                format!("signal({}, {name:?})", target.workflow_id),
+                at,
+                |seq| {
+                    let name = name.to_owned();
+                    Command::SignalExternal(Box::new(SignalExternal { seq, target, name, input, at }))
+                },
+            )
+        };
+        Sent(Awaited::new(self.cx, codec::encode_one(&message).map(signal)))
+    }
+
+    /// Requests that it stops, in its own way.
+    #[doc = example!(r#"cx.workflow("order-7").cancel().await?;"#)]
+    #[track_caller]
+    pub fn cancel(&self) -> Sent {
+        let (at, target) = (Location::caller(), self.target.clone());
+        let what = format!("cancel({})", target.workflow_id);
+        let ticket =
+            self.cx.state.begin(Series::Other, what, at, |seq| Command::CancelExternal { seq, target });
+        Sent(Awaited::new(self.cx, Ok(ticket)))
+    }
+}
+
+/// A signal or a request that is on its way; ready when the other workflow has it.
+///
+/// # Errors
+/// [`CallError::Other`] of the kind `NotFound` if the other workflow is not running.
+#[must_use = "what is dropped at once is not sent; `.await` it, or `.detach()` it"]
+pub struct Sent(Awaited<(), Error>);
+
+impl Sent {
+    /// Sends it although nobody waits for its arrival. The server may drop it if this workflow closes before that:
+    /// await what must arrive.
+    #[doc = example!(r#"cx.workflow("order-7").send("hurry").detach();"#)]
+    pub fn detach(self) {
+        self.0.detach();
+    }
+}
+
+impl Future for Sent {
+    type Output = Result<(), CallError<Error>>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(context)
+    }
+}

@@ -1,0 +1,75 @@
+//! The next run of a workflow id.
+
+use std::future::{Future, IntoFuture, pending};
+use std::pin::Pin;
+use std::rc::Rc;
+
+use everlog_proto::api::common::v1::Payload;
+use serde::Serialize;
+
+use super::{Cx, Never};
+use crate::codec;
+use crate::replay::command::ContinueAsNew;
+use crate::replay::state::RunState;
+use crate::retry::Retry;
+
+/// The next run of this workflow id. It begins when this is awaited; then the current run is closed.
+///
+/// It keeps the memo, the search attributes and the retry policy of the current run, as far as they are not replaced
+/// here.
+///
+/// # Panics
+/// A value that cannot be written as JSON fails the task until the code is mended.
+#[must_use = "the next run begins when this is awaited"]
+pub struct NextRun {
+    state: Rc<RunState>,
+    next: ContinueAsNew,
+}
+
+impl NextRun {
+    pub(super) fn new(cx: &Cx, workflow: &str, input: codec::Payloads) -> Self {
+        Self { next: cx.state.next_run_of(workflow, input), state: Rc::clone(&cx.state) }
+    }
+
+    /// Sets a field of the memo.
+    #[doc = example!(r#"match cx.continue_as_new(order, 500).memo("month", 2).await {}"#)]
+    pub fn memo(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
+        self.next.memo.insert(name.into(), written(codec::encode(&value)));
+        self
+    }
+
+    /// Sets a search attribute.
+    #[doc = example!(r#"match cx.continue_as_new(order, 500).search_attribute("Region", "eu").await {}"#)]
+    pub fn search_attribute(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
+        self.next.search_attributes.insert(name.into(), written(codec::encode_attribute(&value)));
+        self
+    }
+
+    /// When the workflow is tried again after it has failed.
+    #[doc = example!("match cx.continue_as_new(order, 500).retry(&Retry::none()).await {}")]
+    pub fn retry(mut self, retry: &Retry) -> Self {
+        self.next.retry = Some(retry.to_wire());
+        self
+    }
+
+    /// The task queue, if it is to be another one.
+    #[doc = example!(r#"match cx.continue_as_new(order, 500).queue("archive").await {}"#)]
+    pub fn queue(mut self, queue: impl Into<String>) -> Self {
+        self.next.queue = queue.into();
+        self
+    }
+}
+
+impl IntoFuture for NextRun {
+    type Output = Never;
+    type IntoFuture = Pin<Box<dyn Future<Output = Never>>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.state.continue_as_new(self.next);
+        Box::pin(pending())
+    }
+}
+
+fn written(value: Result<Payload, codec::CodecError>) -> Payload {
+    value.unwrap_or_else(|error| panic!("cx.continue_as_new: {error}"))
+}

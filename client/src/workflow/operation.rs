@@ -1,0 +1,72 @@
+//! Nexus operations: services of other teams, behind an endpoint.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use everlog_proto::api::command::v1::ScheduleNexusOperationCommandAttributes;
+use everlog_proto::api::common::v1::Payload;
+use serde::de::DeserializeOwned;
+
+use super::Cx;
+use super::awaited::Awaited;
+use crate::codec::CodecError;
+use crate::error::{CallError, Error};
+use crate::replay::command::{CallSite, Command, ScheduleOperation};
+use crate::replay::seq::Series;
+use crate::time::to_wire;
+
+/// A Nexus operation that is scheduled. Dropping it before it is finished asks it to stop.
+///
+/// If the workflow is cancelled, so is the operation, and the workflow waits until it has stopped.
+#[must_use = "an operation that is dropped is cancelled; `.await` it, or `.detach()` it"]
+pub struct Operation<Out>(Awaited<Out, Error>);
+
+impl<Out> Operation<Out> {
+    pub(super) fn schedule(
+        cx: &Cx,
+        [endpoint, service, operation]: [&str; 3],
+        input: Result<Payload, CodecError>,
+        at: CallSite,
+    ) -> Self {
+        let schedule = |input| {
+            let attributes = ScheduleNexusOperationCommandAttributes {
+                endpoint: endpoint.to_owned(),
+                service: service.to_owned(),
+                operation: operation.to_owned(),
+                input: Some(input),
+                ..Default::default()
+            };
+            cx.state.begin(Series::Other, format!("nexus({service}/{operation})"), at, |seq| {
+                Command::ScheduleOperation(Box::new(ScheduleOperation { seq, attributes, at }))
+            })
+        };
+        Self(Awaited::new(cx, input.map(schedule)))
+    }
+
+    /// How long it may take, with all its attempts.
+    #[doc = example!(r#"cx.nexus::<u64>("store", "shop", "price", "tea").schedule_to_close(MINUTE).await?;"#)]
+    pub fn schedule_to_close(self, timeout: Duration) -> Self {
+        self.0.configure(|command| {
+            if let Command::ScheduleOperation(schedule) = command {
+                schedule.attributes.schedule_to_close_timeout = Some(to_wire(timeout));
+            }
+        });
+        self
+    }
+
+    /// Lets it go on although nobody waits for its result.
+    #[doc = example!(r#"cx.nexus::<()>("store", "shop", "restock", "tea").detach();"#)]
+    pub fn detach(self) {
+        self.0.detach();
+    }
+}
+
+impl<Out: DeserializeOwned> Future for Operation<Out> {
+    type Output = Result<Out, CallError<Error>>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(context)
+    }
+}

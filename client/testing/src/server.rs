@@ -1,0 +1,172 @@
+//! The server inside a test: one node, or several whose leader dies.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use everlog_client::{Client, Random};
+use everlog_node::{
+    base::{
+        config::{Config, Member},
+        time_skipping::{Skips, TimeSkipping},
+    },
+    host,
+    shells::{everlog::Everlog, time_skipping::TestClock},
+};
+use tempfile::TempDir;
+use tokio::{
+    net::TcpSocket,
+    runtime::{Builder, Runtime},
+    sync::{Mutex, oneshot},
+};
+
+/// Nobody waits longer for a server that has to do nothing but begin.
+const START_MAX: Duration = Duration::from_secs(30);
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// The leader dies once for each of these numbers, after fewer jumps of the clock than that. So it dies in every test
+/// that skips time, and a long test has no more elections than a short one.
+const JUMPS_BEFORE_KILLS: [u64; 3] = [1, 4, 16];
+
+pub(crate) struct Server {
+    /// Of all nodes, with commas between them.
+    pub(crate) addresses: String,
+    pub(crate) client: Client,
+    pub(crate) time: Arc<TimeSkipping>,
+    pub(crate) leaders_killed: AtomicUsize,
+    clock: TestClock,
+    nodes: Mutex<Vec<Node>>,
+    /// Bound and not listened on: the system gives these ports to nobody else, also while their node is dead.
+    _ports: Vec<TcpSocket>,
+    _folder: TempDir,
+}
+
+/// A node with threads of its own. To drop it is to kill it: no task says goodbye.
+struct Node {
+    _threads: Threads,
+    handle: host::Node,
+}
+
+impl Server {
+    pub(crate) async fn start(count: usize) -> Server {
+        let folder = tempfile::Builder::new().prefix("everlog-test-").tempdir().expect("a folder");
+        let ports: Vec<_> = (0..2 * count).map(|_| reserve_port().expect("a port")).collect();
+        let address = |at: usize| ports[at].local_addr().expect("a port that is bound");
+        let member = |at| Member {
+            id: at as u64 + 1,
+            api: address(at).to_string(),
+            peer: address(count + at).to_string(),
+        };
+        let members: Vec<Member> = (0..count).map(member).collect();
+        let clock = TestClock::new(Skips::ForResults);
+        let mut nodes = Vec::new();
+        for (at, member) in members.iter().enumerate() {
+            let mut config = Config {
+                node_id: member.id,
+                data_dir: folder.path().join(member.id.to_string()),
+                bootstrap_expect: count,
+                peers: members.clone(),
+                ..Config::default()
+            };
+            config.api.listen = address(at);
+            config.peer.listen = address(count + at);
+            config.metrics.listen.set_port(0);
+            config.raft.shards = 1;
+            // The leader changes when the seed says so, and at no other time.
+            config.raft.balance_ms = 0;
+            config.store.segment_bytes = 1 << 20;
+            config.store.free_bytes_min = 0;
+            config.store.unsafe_tables = true;
+            nodes.push(Node::start(config, &clock).await);
+        }
+        let addresses: Vec<_> = members.iter().map(|member| format!("http://{}", member.api)).collect();
+        let addresses = addresses.join(",");
+        ready(&nodes).await;
+        let client = Client::connect(&addresses).queue("test").deadline(START_MAX).await;
+        Server {
+            client: client.expect("the server of the test answers"),
+            addresses,
+            time: clock.time().clone(),
+            leaders_killed: AtomicUsize::new(0),
+            clock,
+            nodes: Mutex::new(nodes),
+            _ports: ports,
+            _folder: folder,
+        }
+    }
+
+    /// Kills the leader before some jumps of the clock, and starts it again when another node leads. Nobody works at
+    /// such a moment, so no task waits for its time-out, and a seed means the same moments in every run.
+    pub(crate) async fn kill_leaders(&self, seed: u64) {
+        let mut random = Random::from_seed(seed);
+        for jumps in JUMPS_BEFORE_KILLS {
+            self.time.halt_after(Some(random.below(jumps)));
+            self.time.halted().await;
+            let mut nodes = self.nodes.lock().await;
+            let leader = leader(&nodes).await;
+            let config = Config::clone(&nodes.swap_remove(leader).handle.config);
+            self.leaders_killed.fetch_add(1, Ordering::Relaxed);
+            ready(&nodes).await;
+            nodes.push(Node::start(config, &self.clock).await);
+            ready(&nodes).await;
+        }
+        self.time.halt_after(None);
+    }
+}
+
+impl Node {
+    async fn start(config: Config, clock: &TestClock) -> Node {
+        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        let runtime = Threads(Some(runtime.expect("threads for a node")));
+        let application = Arc::new(Everlog::default().with_time_skipping(clock.clone()));
+        let (up, is_up) = oneshot::channel();
+        runtime.0.as_ref().expect("threads that run").spawn(async move {
+            let up = |node: &host::Node, _: &host::Addresses| drop(up.send(node.clone()));
+            host::run(config, application, up, std::future::pending()).await.expect("a node of the test");
+        });
+        Node { handle: is_up.await.expect("a node that starts"), _threads: runtime }
+    }
+}
+
+/// A runtime that may be dropped inside another one.
+struct Threads(Option<Runtime>);
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        tokio::task::block_in_place(|| drop(self.0.take()));
+    }
+}
+
+fn reserve_port() -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+    socket.set_reuseaddr(true)?;
+    Ok(socket)
+}
+
+async fn leader(nodes: &[Node]) -> usize {
+    let leads = |node: &Node| node.handle.groups.iter().all(|group| group.leadership().borrow().is_me);
+    until("a leader", || nodes.iter().position(leads)).await
+}
+
+async fn ready(nodes: &[Node]) {
+    leader(nodes).await;
+    until("all nodes ready", || nodes.iter().all(|node| node.handle.health.ready().0).then_some(())).await;
+}
+
+async fn until<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
+    let found = async {
+        loop {
+            match look() {
+                Some(found) => return found,
+                None => tokio::time::sleep(LOOK_EVERY).await,
+            }
+        }
+    };
+    let found = tokio::time::timeout(START_MAX, found).await;
+    found.unwrap_or_else(|_| panic!("the server of the test does not have {what} after {START_MAX:?}"))
+}

@@ -1,0 +1,54 @@
+//! Code changes while workflows run that began with the old one.
+
+use everlog_client::prelude::*;
+use everlog_testing::Env;
+
+#[activity(start_to_close = "10s")]
+async fn charge(cents: u64) -> Result<()> {
+    println!("{cents} cents");
+    Ok(())
+}
+
+#[activity(start_to_close = "10s")]
+async fn check(cents: u64) -> Result<()> {
+    println!("{cents} cents");
+    Ok(())
+}
+
+mod yesterday {
+    //! The code as it was, which only this test needs.
+    use super::*;
+
+    #[workflow]
+    pub(super) async fn invoice(cx: &Cx, cents: u64) -> Result<()> {
+        Ok(cx.call(charge, cents).await?)
+    }
+}
+
+#[workflow]
+async fn invoice(cx: &Cx, cents: u64) -> Result<()> {
+    // Runs that were past this line before the change go on without the check.
+    if cx.patched("check-first") {
+        cx.call(check, cents).await?;
+    }
+    Ok(cx.call(charge, cents).await?)
+}
+
+#[everlog_testing::test]
+async fn old_runs_keep_to_the_old_path(env: &Env) -> Result<()> {
+    env.activity(charge);
+    let old = env.start(yesterday::invoice, 500_u64).await?;
+    old.result().await?;
+    // The gate before a release: recorded histories, as files, against the new code.
+    everlog_client::Replayer::new().workflow(invoice).check(&old.history().await?)?;
+    Ok(())
+}
+
+#[everlog_testing::test]
+async fn new_runs_are_checked(env: &Env) -> Result<()> {
+    env.activity(charge);
+    env.activity(check);
+    env.start(invoice, 500_u64).await?.result().await?;
+    assert_eq!(env.calls(check), [500]);
+    Ok(())
+}

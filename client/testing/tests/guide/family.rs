@@ -1,0 +1,44 @@
+//! An order ships its parcels side by side, each as a workflow of its own.
+
+use everlog_client::prelude::*;
+use everlog_testing::Env;
+
+#[activity(start_to_close = "10s")]
+async fn send(parcel: u32) -> Result<()> {
+    println!("parcel {parcel}");
+    Ok(())
+}
+
+#[workflow]
+async fn ship(cx: &Cx, parcel: u32) -> Result<u32> {
+    cx.call(send, parcel).await?;
+    Ok(parcel)
+}
+
+#[workflow]
+async fn audit(cx: &Cx, parcels: u32) -> Result<u32> {
+    cx.inbox::<u32>().recv().await?;
+    Ok(parcels)
+}
+
+#[workflow]
+async fn order(cx: &Cx, parcels: u32) -> Result<usize> {
+    // It goes on when this workflow has ended.
+    let mut audited = cx.child(audit, parcels).id("audit").on_close(ParentClosePolicy::Abandon);
+    audited.started().await?;
+    audited.detach();
+    let shipped = cx.join_all((0..parcels).map(|n| cx.child(ship, n).id(format!("ship-{n}")))).await;
+    let lost = shipped.iter().filter(|parcel| parcel.is_err()).count();
+    cx.workflow("audit").send(lost).await?;
+    Ok(lost)
+}
+
+#[everlog_testing::test]
+async fn one_lost_parcel_does_not_stop_the_others(env: &Env) -> Result<()> {
+    env.mock(send, |parcel| if parcel == 7 { Err(Error::permanent("lost")) } else { Ok(()) });
+    env.workflow(ship);
+    env.workflow(audit);
+    assert_eq!(env.start(order, 50_u32).await?.result().await?, 1);
+    assert_eq!(env.client().handle::<audit>("audit").result().await?, 50);
+    Ok(())
+}

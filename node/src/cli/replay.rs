@@ -1,0 +1,119 @@
+//! `everlog replay`: does today's worker still do what recorded histories say?
+//!
+//! The code of workflows is in the worker, so the worker replays. This command takes the place of its server and hands
+//! it each history with a query. A worker answers a query by a replay, and has no effect on the way.
+
+mod server;
+
+use std::{
+    ffi::OsString,
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use everlog_proto::api::history::v1::History;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::{net::TcpListener, process::Command};
+
+use crate::api::http::message_of_json;
+use server::{ReplayServer, Verdict};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Files that `temporal workflow show --output json` printed, or folders with such files, which end in `.json`.
+    #[arg(required = true, value_name = "HISTORY")]
+    histories: Vec<PathBuf>,
+    /// The port on 127.0.0.1 to which the worker connects; 0 takes a free one.
+    #[arg(long, default_value_t = 7233)]
+    port: u16,
+    /// Hand all histories to the worker of this task queue, and not each to the one of its own.
+    #[arg(long, value_name = "NAME")]
+    task_queue: Option<String>,
+    /// How long the worker may take to start, and for each history.
+    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+    timeout: u32,
+    /// The worker's command line, which finds the address in TEMPORAL_ADDRESS. Without one, start the worker yourself.
+    #[arg(last = true, value_name = "WORKER")]
+    worker: Vec<OsString>,
+}
+
+pub(super) fn run(options: Options) -> anyhow::Result<()> {
+    let mut files = Vec::new();
+    for path in &options.histories {
+        files.extend(files_in(path).with_context(|| path.display().to_string())?);
+    }
+    super::runtime()?.block_on(async {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await;
+        let listener =
+            listener.with_context(|| format!("cannot listen on port {}; see --port", options.port))?;
+        let (address, server) = (listener.local_addr()?, ReplayServer::default());
+        tokio::select! {
+            checked = check_all(&server, &files, &options) => checked,
+            served = server.serve(listener) => served,
+            ended = work(&options.worker, address) => ended,
+            () = super::signalled() => bail!("interrupted"),
+        }
+    })
+}
+
+/// A folder without histories is an error: such a check would prove nothing.
+fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    if !fs::metadata(path)?.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut files = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
+    ensure!(!files.is_empty(), "no file in it ends in .json");
+    files.sort();
+    Ok(files)
+}
+
+async fn check_all(server: &ReplayServer, files: &[PathBuf], options: &Options) -> anyhow::Result<()> {
+    let patience = Duration::from_secs(options.timeout.into());
+    let mut failed = 0;
+    for file in files {
+        let verdict: Verdict = match read(file) {
+            Ok(history) => server.replay(history, options.task_queue.as_deref(), patience).await,
+            Err(error) => Err(format!("{error:#}")),
+        };
+        match &verdict {
+            Ok(()) => say!("ok   {}", file.display()),
+            Err(why) => say!("FAIL {}: {why}", file.display()),
+        }
+        failed += usize::from(verdict.is_err());
+    }
+    say!("{} passed, {failed} failed", files.len() - failed);
+    ensure!(failed == 0, "{failed} of {} histories do not replay", files.len());
+    Ok(())
+}
+
+fn read(file: &Path) -> anyhow::Result<History> {
+    message_of_json(&fs::read_to_string(file)?).map_err(|why| anyhow!("not a history: {why}"))
+}
+
+/// Ends a worker together with whatever started it, such as `cargo run` or `npm start`.
+struct ProcessGroup(Option<Pid>);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.0.map(|group| kill_process_group(group, Signal::KILL));
+    }
+}
+
+/// Runs the worker. To end is an error.
+async fn work(command: &[OsString], address: SocketAddr) -> anyhow::Result<()> {
+    let Some((program, arguments)) = command.split_first() else {
+        say!("waiting for a worker at {address}");
+        return std::future::pending().await;
+    };
+    let mut worker = Command::new(program);
+    worker.args(arguments).env("TEMPORAL_ADDRESS", address.to_string()).process_group(0);
+    worker.stdin(std::process::Stdio::null()).stdout(std::io::stderr());
+    let mut worker = worker.spawn().with_context(|| format!("cannot start {}", program.display()))?;
+    let _group = ProcessGroup(worker.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+    bail!("the worker has ended before it had replayed all histories ({})", worker.wait().await?)
+}

@@ -1,0 +1,175 @@
+//! The values of users inside of messages: payloads, and the failures that may have some.
+//!
+//! A message that has any is encoded, and its bytes are gone through with a table of the fields that lead to values.
+//! Only who changes values pays for that.
+
+use prost::{
+    DecodeError, Message as _, Name,
+    encoding::{WireType, encode_key, encode_varint},
+};
+use prost_types::Any;
+
+use crate::{
+    api::{common::v1::Payload, failure::v1::Failure},
+    maps::next_field,
+};
+
+include!(concat!(env!("OUT_DIR"), "/values.rs"));
+
+/// A message with values in it, at any depth. The others are not in the table.
+struct Message {
+    name: &'static str,
+    /// The numbers of the fields that lead to values, and where their types are in the table.
+    fields: &'static [(u32, usize)],
+}
+
+/// A value in a message.
+pub enum Value<'a> {
+    /// Data of any kind.
+    Payload(&'a mut Payload),
+    /// What was inside has been changed before.
+    Failure(&'a mut Failure),
+}
+
+/// Changes the values in a message, at any depth, but for search attributes.
+///
+/// # Errors
+/// Those of `change`. The message then stays as it was.
+pub fn change_values<M, E>(
+    message: &mut M,
+    change: &mut dyn FnMut(Value<'_>) -> Result<(), E>,
+) -> Result<(), E>
+where
+    M: prost::Message + Name + Default,
+    E: From<DecodeError>,
+{
+    let Some(known) = find(&M::full_name()) else { return Ok(()) };
+    *message = M::decode(rewrite(known, &message.encode_to_vec(), change)?.as_slice())?;
+    Ok(())
+}
+
+fn find(name: &str) -> Option<&'static Message> {
+    MESSAGES.binary_search_by(|known| known.name.cmp(name)).ok().map(|found| &MESSAGES[found])
+}
+
+/// The message with other values.
+fn rewrite<E: From<DecodeError>>(
+    message: &Message,
+    bytes: &[u8],
+    change: &mut dyn FnMut(Value<'_>) -> Result<(), E>,
+) -> Result<Vec<u8>, E> {
+    if message.name == Payload::full_name() {
+        let mut payload = Payload::decode(bytes)?;
+        change(Value::Payload(&mut payload))?;
+        return Ok(payload.encode_to_vec());
+    }
+    if message.name == Any::full_name() {
+        let mut any = Any::decode(bytes)?;
+        let name = any.type_url.rsplit('/').next().unwrap_or_default();
+        if let Some(known) = find(name) {
+            any.value = rewrite(known, &any.value, change)?;
+        }
+        return Ok(any.encode_to_vec());
+    }
+    let (mut changed, mut at) = (Vec::with_capacity(bytes.len()), 0);
+    while let Some((number, body, end)) = next_field(bytes, at) {
+        match message.fields.iter().find(|(known, _)| *known == number) {
+            Some((_, inner)) => {
+                let inner = rewrite(&MESSAGES[*inner], &bytes[body..end], change)?;
+                encode_key(number, WireType::LengthDelimited, &mut changed);
+                encode_varint(inner.len() as u64, &mut changed);
+                changed.extend(inner);
+            }
+            None => changed.extend(&bytes[at..end]),
+        }
+        at = end;
+    }
+    if message.name == Failure::full_name() {
+        let mut failure = Failure::decode(changed.as_slice())?;
+        change(Value::Failure(&mut failure))?;
+        return Ok(failure.encode_to_vec());
+    }
+    Ok(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{
+        common::v1::{Memo, Payloads, SearchAttributes},
+        failure::v1::{CanceledFailureInfo, failure::FailureInfo},
+        protocol::v1,
+        update::v1::{Input, Request},
+        workflowservice::v1::{RespondWorkflowTaskCompletedRequest, StartWorkflowExecutionRequest},
+    };
+
+    fn payload(data: &str) -> Payload {
+        Payload { data: data.into(), ..Payload::default() }
+    }
+
+    /// Doubles the data of all payloads, and counts the failures.
+    fn doubled<M: prost::Message + Name + Default>(message: &mut M) -> usize {
+        let mut failures = 0;
+        let changed = change_values::<_, DecodeError>(message, &mut |value| {
+            match value {
+                Value::Payload(payload) => payload.data.extend_from_within(..),
+                Value::Failure(_) => failures += 1,
+            }
+            Ok(())
+        });
+        changed.expect("a message");
+        failures
+    }
+
+    #[test]
+    fn values_are_found_wherever_they_are() {
+        let mut start = StartWorkflowExecutionRequest {
+            workflow_id: "w".into(),
+            input: Some(Payloads { payloads: vec![payload("a"), payload("b")] }),
+            memo: Some(Memo { fields: [("m".to_owned(), payload("c"))].into() }),
+            search_attributes: Some(SearchAttributes {
+                indexed_fields: [("s".to_owned(), payload("d"))].into(),
+            }),
+            ..Default::default()
+        };
+        let mut expected = start.clone();
+        expected.input = Some(Payloads { payloads: vec![payload("aa"), payload("bb")] });
+        expected.memo = Some(Memo { fields: [("m".to_owned(), payload("cc"))].into() });
+        assert_eq!(doubled(&mut start), 0);
+        assert_eq!(start, expected, "the server reads search attributes");
+    }
+
+    #[test]
+    fn failures_and_packed_messages_are_gone_through() {
+        let details = |data: &str| Some(Payloads { payloads: vec![payload(data)] });
+        let cause = |data: &str| Failure {
+            failure_info: Some(FailureInfo::CanceledFailureInfo(CanceledFailureInfo {
+                details: details(data),
+                ..Default::default()
+            })),
+            ..Failure::default()
+        };
+        let failure = |data: &str| Failure { cause: Some(Box::new(cause(data))), ..Failure::default() };
+        let mut outer = failure("a");
+        assert_eq!(doubled(&mut outer), 2);
+        assert_eq!(outer, failure("aa"));
+
+        let request = |data: &str| Request {
+            input: Some(Input { args: details(data), ..Input::default() }),
+            ..Request::default()
+        };
+        let packed = |data: &str| RespondWorkflowTaskCompletedRequest {
+            messages: vec![v1::Message {
+                body: Some(Any {
+                    type_url: format!("type.googleapis.com/{}", Request::full_name()),
+                    value: request(data).encode_to_vec(),
+                }),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let mut completed = packed("a");
+        doubled(&mut completed);
+        assert_eq!(completed, packed("aa"));
+    }
+}

@@ -1,0 +1,210 @@
+//! Compaction: sorted tables of about the same size become one, and the oldest come to rest in the durable table.
+//!
+//! A row that was changed or removed since is left out on the way, so one that lives shortly is written once or twice
+//! and never reaches the durable table. How often a row is written grows with the logarithm of the size; how many
+//! tables a reader must ask, too. This has a thread of its own, which gives way to the others.
+
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use super::{
+    KeyRange, Tables, Value,
+    checkpoint::{CheckpointOptions, Working},
+    merge::Merge,
+    settle::Settler,
+    shelf::Shelf,
+    sstable::{About, SsTable},
+};
+use crate::Error;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How long it waits after a failure that may pass.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A merge looks so often whether the store is closed.
+const LOOK_EVERY_ROWS: u64 = 4_096;
+/// Tables below this size count as equally large.
+const TIER_BYTES: u64 = 1 << 20;
+/// How much the other threads come first.
+const NICENESS: i32 = 5;
+
+pub(crate) struct Compactor {
+    pub(crate) tables: Tables,
+    pub(crate) shelf: Arc<Shelf>,
+    pub(crate) settler: Arc<Settler>,
+    pub(crate) options: CheckpointOptions,
+    /// The oldest table is being moved, since before a start perhaps.
+    pub(crate) is_settling: bool,
+}
+
+/// What a step came to.
+#[derive(PartialEq, Eq)]
+enum Step {
+    Done,
+    /// There is nothing to do for a while.
+    Idle,
+}
+
+impl Compactor {
+    pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
+        std::thread::Builder::new().name("compaction".to_owned()).spawn(move || self.run())
+    }
+
+    fn run(mut self) {
+        // Without the right to do so it works as well.
+        let _ = rustix::process::nice(NICENESS);
+        let tables = self.tables.clone();
+        let checkpoints = &tables.shared.checkpoints;
+        let _working = Working(checkpoints, "compaction");
+        while !checkpoints.is_closing() {
+            match self.step() {
+                Ok(Step::Done) => {}
+                Ok(Step::Idle) => checkpoints.pause(LOOK_EVERY),
+                // Of rows that could not be moved, nobody knows which are there: only a start can tell.
+                Err(error) if error.is_full() && !self.is_settling => {
+                    tracing::warn!(%error, "compaction waits for room on the disk");
+                    checkpoints.pause(RETRY_AFTER);
+                }
+                Err(error) => {
+                    tables.found_lost(error);
+                    return;
+                }
+            }
+        }
+    }
+
+    fn step(&mut self) -> Result<Step, Error> {
+        let sorted = self.tables.sorted();
+        let bytes: Vec<u64> = sorted.iter().map(|table| table.bytes()).collect();
+        let is_pinned = self.tables.shared.checkpoints.pins.are_held();
+        let is_too_much = bytes.iter().sum::<u64>() > self.options.sorted_bytes_max;
+        if let Some(oldest) = sorted.first().filter(|_| (self.is_settling || is_too_much) && !is_pinned) {
+            self.settle(oldest)?;
+            return Ok(Step::Done);
+        }
+        let due = due(&bytes, self.options.tables_merged).filter(|due| !self.is_settling || due.start > 0);
+        if let Some(due) = due {
+            self.merge(&sorted[due.clone()], due.start == 0)?;
+            return Ok(Step::Done);
+        }
+        self.settler.scrubber.step(self.tables.base())?;
+        Ok(Step::Idle)
+    }
+
+    fn settle(&mut self, table: &Arc<SsTable>) -> Result<(), Error> {
+        let checkpoints = &self.tables.shared.checkpoints;
+        self.tables.shared.is_base_used.store(true, Ordering::Release);
+        self.is_settling = true;
+        self.is_settling = !self.settler.settle(table, || checkpoints.is_closing())?;
+        if !self.is_settling {
+            self.tables.replaced(std::slice::from_ref(table), None);
+            self.shelf.remove(table);
+            self.tables.checkpoint_metrics().settled_rows.fetch_add(table.rows(), Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Makes one table of several that follow each other.
+    fn merge(&self, old: &[Arc<SsTable>], are_oldest: bool) -> Result<(), Error> {
+        let checkpoints = &self.tables.shared.checkpoints;
+        let (Some(oldest), Some(newest)) = (old.first(), old.last()) else { return Ok(()) };
+        // Where nothing is below, nothing must be said of rows that are gone.
+        let is_bottom = are_oldest && !self.tables.shared.is_base_used.load(Ordering::Acquire);
+        let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_BYTES] };
+        let mut rows = Merge::new(None, old, &everything.into(), false)?;
+        let file = self.shelf.new_file().map_err(Error::io("a new table"))?;
+        let mut writer = file.writer();
+        for number in 1_u64.. {
+            let Some(row) = rows.next()? else { break };
+            let value = row.write.value.as_ref().map(Value::to_bytes);
+            if value.is_some() || !is_bottom {
+                writer.put(&row.key, value.as_deref(), row.write.is_new || is_bottom)?;
+            }
+            if number.is_multiple_of(LOOK_EVERY_ROWS) && checkpoints.is_closing() {
+                return Ok(());
+            }
+        }
+        let cleared = old.iter().filter(|_| !is_bottom).flat_map(|table| table.about().cleared.clone());
+        let about = About {
+            first: oldest.about().first,
+            last: newest.about().last,
+            cleared: union(cleared.collect()),
+            marks: newest.about().marks.clone(),
+        };
+        let new = self.shelf.put(&file, writer.finish(about)?)?;
+        self.tables.checkpoint_metrics().merged_bytes.fetch_add(new.bytes(), Ordering::Relaxed);
+        self.tables.replaced(old, Some(new));
+        old.iter().for_each(|table| self.shelf.remove(table));
+        Ok(())
+    }
+}
+
+/// The same keys, each in one range only: two snapshots of a group clear its rows twice, and they count once.
+fn union(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.sort_by(|a, b| a.from.cmp(&b.from));
+    ranges.dedup_by(|next, last| {
+        let overlaps = next.from < last.to;
+        if overlaps && next.to > last.to {
+            std::mem::swap(&mut last.to, &mut next.to);
+        }
+        overlaps
+    });
+    ranges
+}
+
+/// No key is behind so many bytes of 255.
+const END_BYTES: usize = 64;
+
+/// The tables to merge next, if any: the newest ones up to a size, as soon as there are enough that have about that
+/// size. `bytes` are those of each, oldest first.
+fn due(bytes: &[u64], tables_merged: usize) -> Option<Range<usize>> {
+    let fan_in = tables_merged.max(2);
+    let tier = |bytes: &u64| (bytes / TIER_BYTES).max(1).ilog(fan_in as u64);
+    let highest = bytes.iter().map(tier).max()?;
+    (0..=highest).find_map(|most| {
+        let newest = bytes.iter().rev().take_while(|bytes| tier(bytes) <= most).count();
+        let newest = &bytes[bytes.len() - newest..];
+        let large = newest.iter().filter(|bytes| tier(bytes) == most).count();
+        (large >= fan_in).then(|| bytes.len() - newest.len()..bytes.len())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_tables_of_a_size_are_merged() {
+        const MB: u64 = 1 << 20;
+        assert_eq!(due(&[], 4), None);
+        assert_eq!(due(&[MB; 3], 4), None);
+        assert_eq!(due(&[1; 5], 4), Some(0..5));
+        assert_eq!(due(&[90 * MB, MB, 2 * MB, 3 * MB, 10], 4), Some(1..5));
+        assert_eq!(due(&[90 * MB, 5 * MB, 5 * MB, 5 * MB, MB], 4), None);
+        let with_a_small_one = [90 * MB, 5 * MB, 5 * MB, 5 * MB, MB, 5 * MB];
+        assert_eq!(due(&with_a_small_one, 4), Some(1..6));
+        assert_eq!(due(&[5 * MB, 5 * MB, 90 * MB, 5 * MB, 5 * MB], 4), None);
+    }
+
+    /// A row is written about once for each factor of growth, and few tables are left.
+    #[test]
+    fn much_is_written_with_few_merges_into_few_tables() {
+        const FLUSH: u64 = 5 << 20;
+        let (mut tables, mut written, mut most) = (Vec::new(), 0, 0);
+        for _ in 0..512 {
+            tables.push(FLUSH);
+            written += FLUSH;
+            while let Some(due) = due(&tables, 8) {
+                let merged = tables.drain(due).sum();
+                written += merged;
+                tables.push(merged);
+            }
+            most = most.max(tables.len());
+        }
+        assert!(written <= 4 * 512 * FLUSH, "{} times", written / (512 * FLUSH));
+        assert!(most <= 3 * 7 + 1, "{most} tables");
+    }
+}

@@ -1,0 +1,171 @@
+//! The folder of sorted tables.
+//!
+//! The name of a table says of which checkpoints it has the rows, so no list must be kept in step with the files.
+//! The tables follow each other without a gap, from where the durable table ends. One whose rows are also in a table
+//! that was made of several, or in the durable table, is left over.
+
+use std::{
+    cmp::Reverse,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use super::sstable::{About, SsTable, Writer};
+use crate::{
+    Error,
+    disk::{Disk, DiskFile},
+    planted::{self, Bug},
+};
+
+pub(super) const FOLDER: &str = "sorted";
+const NEW: &str = "new-";
+
+pub(crate) struct Shelf {
+    disk: Arc<dyn Disk>,
+    next_new: AtomicU64,
+}
+
+/// A file that goes with its last handle, unless it was put on the shelf.
+pub(crate) struct NewFile {
+    disk: Arc<dyn Disk>,
+    name: String,
+    file: Arc<dyn DiskFile>,
+    is_kept: AtomicBool,
+}
+
+impl NewFile {
+    pub(crate) fn file(&self) -> &Arc<dyn DiskFile> {
+        &self.file
+    }
+
+    pub(crate) fn writer(&self) -> Writer {
+        Writer::new(self.name.clone(), self.file.clone())
+    }
+
+    /// The table that was written into it.
+    pub(crate) fn open(&self) -> Result<SsTable, Error> {
+        SsTable::open(self.name.clone(), self.file.clone())
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        if !self.is_kept.load(Ordering::Relaxed) {
+            // It can wait until the next start.
+            let _ = self.disk.remove(&self.name);
+        }
+    }
+}
+
+impl Shelf {
+    pub(crate) fn new(disk: Arc<dyn Disk>) -> Result<Shelf, Error> {
+        disk.create_folder(FOLDER).map_err(Error::io(FOLDER))?;
+        Ok(Shelf { disk, next_new: AtomicU64::new(1) })
+    }
+
+    pub(crate) fn new_file(&self) -> io::Result<NewFile> {
+        let name = format!("{FOLDER}/{NEW}{}", self.next_new.fetch_add(1, Ordering::Relaxed));
+        let file = self.disk.open(&name)?;
+        Ok(NewFile { disk: self.disk.clone(), name, file, is_kept: AtomicBool::new(false) })
+    }
+
+    /// Whether a file lies here.
+    pub(crate) fn has(&self, file: &NewFile) -> bool {
+        Arc::ptr_eq(&self.disk, &file.disk)
+    }
+
+    /// Makes a table durable, under the name of its checkpoints.
+    pub(crate) fn put(&self, file: &NewFile, table: SsTable) -> Result<Arc<SsTable>, Error> {
+        let About { first, last, .. } = table.about();
+        let name = format!("{FOLDER}/{first:016x}-{last:016x}");
+        if !planted::is(Bug::NoTableFlush) {
+            table.sync()?;
+        }
+        self.disk.rename(&file.name, &name).map_err(Error::io(name.clone()))?;
+        file.is_kept.store(true, Ordering::Relaxed);
+        self.disk.sync_folder(FOLDER).map_err(Error::io(FOLDER))?;
+        Ok(Arc::new(table.named(name)))
+    }
+
+    /// Nobody needs a table any more; who still reads it may go on.
+    pub(crate) fn remove(&self, table: &SsTable) {
+        if let Err(error) = self.disk.remove(table.name()) {
+            tracing::warn!(%error, table = table.name(), "a table that is left over could not be removed");
+        }
+    }
+
+    /// The tables that follow a checkpoint, oldest first.
+    pub(crate) fn open_all(&self, below: u64) -> Result<Vec<Arc<SsTable>>, Error> {
+        let mut names = Vec::new();
+        for name in self.disk.list(FOLDER).map_err(Error::io(FOLDER))? {
+            if let Some((first, last)) = checkpoints(&name) {
+                names.push((first, Reverse(last), format!("{FOLDER}/{name}")));
+            } else if name.starts_with(NEW) {
+                let name = format!("{FOLDER}/{name}");
+                self.disk.remove(&name).map_err(Error::io(name))?;
+            }
+        }
+        names.sort();
+        let (mut tables, mut reached) = (Vec::new(), below);
+        for (first, Reverse(last), name) in names {
+            if last <= reached {
+                self.disk.remove(&name).map_err(Error::io(name))?;
+                continue;
+            }
+            if first != reached + 1 {
+                let what = format!("those of checkpoint {} are followed by those of {first}", reached);
+                return Err(Error::RowsLost(what));
+            }
+            let file = self.disk.open(&name).map_err(Error::io(name.clone()))?;
+            let table = SsTable::open(name.clone(), file)?;
+            if (table.about().first, table.about().last) != (first, last) {
+                return Err(Error::Tables(format!("{name}: it has the rows of other checkpoints")));
+            }
+            tables.push(Arc::new(table));
+            reached = last;
+        }
+        Ok(tables)
+    }
+}
+
+/// The first and the last checkpoint that a name names.
+fn checkpoints(name: &str) -> Option<(u64, u64)> {
+    let (first, last) = name.split_once('-')?;
+    Some((u64::from_str_radix(first, 16).ok()?, u64::from_str_radix(last, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+
+    fn put(shelf: &Shelf, first: u64, last: u64) -> Arc<SsTable> {
+        let file = shelf.new_file().expect("a file");
+        let table = file.writer().finish(About { first, last, ..About::default() }).expect("it is whole");
+        shelf.put(&file, table).expect("it is durable")
+    }
+
+    fn found(shelf: &Shelf, below: u64) -> Result<Vec<(u64, u64)>, Error> {
+        let tables = shelf.open_all(below)?;
+        Ok(tables.iter().map(|table| (table.about().first, table.about().last)).collect())
+    }
+
+    #[test]
+    fn what_is_left_over_goes_and_what_is_missing_is_missed() {
+        let disk = SimDisk::new(1);
+        let shelf = Shelf::new(Arc::new(disk.clone())).expect("a folder");
+        std::mem::forget(shelf.new_file().expect("a file"));
+        for (first, last) in [(1, 4), (5, 5), (6, 6), (5, 6), (7, 7)] {
+            put(&shelf, first, last);
+        }
+        assert_eq!(found(&shelf, 0).expect("they open"), [(1, 4), (5, 6), (7, 7)]);
+        assert_eq!(disk.list(FOLDER).expect("names").len(), 3);
+        assert_eq!(found(&shelf, 4).expect("they open"), [(5, 6), (7, 7)]);
+        shelf.remove(&put(&shelf, 8, 8));
+        put(&shelf, 9, 9);
+        assert!(matches!(found(&shelf, 4), Err(Error::RowsLost(_))));
+    }
+}

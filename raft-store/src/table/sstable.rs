@@ -1,0 +1,634 @@
+//! Sorted tables (SSTables): rows in the order of their keys, in a file that is written once.
+//!
+//! A [checkpoint](super::checkpoint) writes one, [compaction](super::compaction) makes one of several, and a
+//! [snapshot](crate::snapshot) travels as one. Rows lie in blocks, each compressed (LZ4) and with a checksum; the
+//! directory behind them stays in memory: where each block begins, and [filters](filter).
+//!
+//! ```text
+//! block*       crc32c of the rest u32 | bytes of its rows u32 | ( key bytes u32 | key | what u32 | value )*
+//! directory    see [`Directory`]
+//! end          where the directory begins u64 | its crc32c u32 | crc32c of the above u32 | magic u64
+//! ```
+//!
+//! `what` is 0 where a row was removed; else twice the value's bytes, plus 1 if no older table has the row, plus 2.
+
+mod cache;
+mod filter;
+
+use std::sync::Arc;
+
+use bincode::Options as _;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use cache::TableId;
+pub(crate) use filter::KeyHash;
+use filter::{Filter, Hashes};
+
+use super::{KeyRange, Mark, Marks, Value, Write, scan::Sought};
+use crate::{Error, disk::DiskFile};
+
+const MAGIC: &[u8; 8] = b"EVERSST1";
+const END_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
+const BLOCK_HEADER_BYTES: usize = 8;
+/// A block ends with the row that crosses this: a row alone costs the reading of one, and room for its rows.
+const BLOCK_BYTES: usize = 8 << 10;
+/// Blocks are written to the file in pieces of about this size.
+const PIECE_BYTES: usize = 1 << 20;
+/// A long write is synced as it goes, so that the log never waits for all of it.
+const SYNC_EVERY_BYTES: u64 = 8 << 20;
+/// A filter ends with the block in which it has so many hashes.
+const FILTER_HASHES: usize = 1 << 16;
+
+/// A row of a table.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub(crate) key: Bytes,
+    pub(super) write: Write,
+}
+
+/// What a table says of itself.
+#[derive(Debug, Default)]
+pub(crate) struct About {
+    /// The first and the last of the checkpoints whose rows it has.
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    /// No older table and nothing below has rows in these ranges any more.
+    pub(crate) cleared: Vec<KeyRange>,
+    /// How far its rows reflect the log, of all groups.
+    pub(crate) marks: Marks,
+}
+
+impl About {
+    /// Whether older rows with this key are no more.
+    pub(crate) fn clears(&self, key: &[u8]) -> bool {
+        self.cleared.iter().any(|range| *range.from <= *key && *key < *range.to)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Directory {
+    first: u64,
+    last: u64,
+    rows: u64,
+    cleared: Vec<(Vec<u8>, Vec<u8>)>,
+    marks: Vec<(u64, Vec<u8>)>,
+    index: Index,
+    /// Each with its first block.
+    filters: Vec<(u32, Filter)>,
+}
+
+/// Where blocks begin: the shortest key that lies between the last block and this one, and the place in the file.
+#[derive(Default, Serialize, Deserialize)]
+struct Index {
+    #[serde(with = "serde_bytes")]
+    keys: Vec<u8>,
+    key_ends: Vec<u32>,
+    /// One more than there are blocks.
+    offsets: Vec<u64>,
+}
+
+impl Index {
+    fn blocks(&self) -> usize {
+        self.key_ends.len()
+    }
+
+    fn key(&self, block: usize) -> &[u8] {
+        let from = block.checked_sub(1).map_or(0, |before| self.key_ends[before]);
+        &self.keys[from as usize..self.key_ends[block] as usize]
+    }
+}
+
+/// The last of `count` things that begins at or before a key, if `key_of` says where they begin. The first begins
+/// before all keys.
+fn last_at<'a>(count: usize, key: &[u8], key_of: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
+    let (mut from, mut to) = (0, count);
+    while to - from > 1 {
+        let middle = usize::midpoint(from, to);
+        if key_of(middle) <= key {
+            from = middle;
+        } else {
+            to = middle;
+        }
+    }
+    (count > 0).then_some(from)
+}
+
+pub(crate) struct SsTable {
+    id: TableId,
+    name: String,
+    file: Arc<dyn DiskFile>,
+    about: About,
+    rows: u64,
+    bytes: u64,
+    index: Index,
+    filters: Vec<(u32, Filter)>,
+}
+
+impl SsTable {
+    /// Opens a whole file, and reads nothing but its directory.
+    pub(crate) fn open(name: String, file: Arc<dyn DiskFile>) -> Result<SsTable, Error> {
+        let failed = |error| Error::io(name.clone())(error);
+        let damaged = |what: &str| damaged(&name, what);
+        let bytes = file.bytes().map_err(failed)?;
+        let end_at = bytes.checked_sub(END_BYTES as u64).ok_or_else(|| damaged("it is too short"))?;
+        let mut end = [0; END_BYTES];
+        file.read_at(end_at, &mut end).map_err(failed)?;
+        let (checked, magic) = end.split_at(END_BYTES - MAGIC.len());
+        let (fields, crc) = checked.split_at(checked.len() - 4);
+        if magic != MAGIC || crc32c::crc32c(fields).to_le_bytes() != crc {
+            return Err(damaged("it has no end"));
+        }
+        let (at, crc) = fields.split_at(8);
+        let at = at.first_chunk().map_or(u64::MAX, |at| u64::from_le_bytes(*at));
+        let directory_bytes = end_at.checked_sub(at).ok_or_else(|| damaged("its directory is nowhere"))?;
+        let mut directory = vec![0; directory_bytes as usize];
+        file.read_at(at, &mut directory).map_err(failed)?;
+        if crc32c::crc32c(&directory).to_le_bytes() != crc {
+            return Err(damaged("its directory has changed"));
+        }
+        let decoded = bincode::DefaultOptions::new().with_fixint_encoding().deserialize(&directory);
+        let directory: Directory = decoded.map_err(|error| damaged(&error.to_string()))?;
+        let marks = directory.marks.iter().map(|(group, mark)| Ok((*group, Mark::decode(mark)?)));
+        let cleared = directory.cleared.into_iter().map(|(from, to)| KeyRange { from, to });
+        let about = About {
+            first: directory.first,
+            last: directory.last,
+            cleared: cleared.collect(),
+            marks: marks.collect::<Result<Marks, Error>>()?,
+        };
+        let (rows, index, filters) = (directory.rows, directory.index, directory.filters);
+        Ok(SsTable { id: TableId::new(), name, file, about, rows, bytes, index, filters })
+    }
+
+    pub(crate) fn about(&self) -> &About {
+        &self.about
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Of its file.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Removed ones included.
+    pub(crate) fn rows(&self) -> u64 {
+        self.rows
+    }
+
+    pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Write>, Error> {
+        if !self.may_have(key, hash) {
+            return Ok(None);
+        }
+        let Some(block) = self.block_of(key) else { return Ok(None) };
+        let mut rows = Block { name: &self.name, rest: self.cached(block)? };
+        while let Some(row) = rows.next()? {
+            if *row.key >= *key {
+                return Ok((*row.key == *key).then_some(row.write));
+            }
+        }
+        Ok(None)
+    }
+
+    fn may_have(&self, key: &[u8], hash: KeyHash) -> bool {
+        let filters = &self.filters;
+        let filter = last_at(filters.len(), key, |at| self.index.key(filters[at].0 as usize));
+        filter.is_some_and(|at| filters[at].1.may_have(hash))
+    }
+
+    /// Whether a range may have rows, as far as that can be told without reading any.
+    pub(super) fn may_have_any(&self, sought: &Sought) -> bool {
+        let KeyRange { from, to } = &sought.range;
+        match sought.beginning {
+            Some(hash) if self.block_of(from) == self.block_of(to) => self.may_have(from, hash),
+            _ => self.rows > 0,
+        }
+    }
+
+    pub(crate) fn blocks(&self) -> usize {
+        self.index.blocks()
+    }
+
+    /// Where the rows of a block begin, at the latest.
+    pub(super) fn block_begin(&self, block: usize) -> &[u8] {
+        self.index.key(block)
+    }
+
+    /// What the blocks before this one take in the file.
+    pub(super) fn block_offset(&self, block: usize) -> u64 {
+        self.index.offsets[block]
+    }
+
+    fn block_of(&self, key: &[u8]) -> Option<usize> {
+        last_at(self.index.blocks(), key, |block| self.index.key(block))
+    }
+
+    /// The rows of a block as bytes, if it may be wanted again.
+    fn cached(&self, block: usize) -> Result<Bytes, Error> {
+        cache::block(self.id, block, || self.read(block))
+    }
+
+    /// The rows of a block as bytes.
+    fn read(&self, block: usize) -> Result<Bytes, Error> {
+        let (from, to) = (self.index.offsets[block], self.index.offsets[block + 1]);
+        let mut stored = vec![0; (to - from) as usize];
+        let read = self.file.read_at(from, &mut stored).map_err(Error::io(self.name.clone()))?;
+        if read < stored.len() {
+            return Err(damaged(&self.name, "it is too short"));
+        }
+        decompress(&stored).map(Bytes::from).ok_or_else(|| damaged(&self.name, "a block has changed"))
+    }
+
+    /// All rows of a block, in order.
+    pub(crate) fn block(&self, block: usize) -> Result<Vec<Entry>, Error> {
+        let mut rows = Block { name: &self.name, rest: self.read(block)? };
+        std::iter::from_fn(|| rows.next().transpose()).collect()
+    }
+}
+
+/// The rows of a block.
+struct Block<'a> {
+    name: &'a str,
+    rest: Bytes,
+}
+
+impl Block<'_> {
+    fn next(&mut self) -> Result<Option<Entry>, Error> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        self.take_row().map(Some).ok_or_else(|| damaged(self.name, "a row is cut short"))
+    }
+
+    fn take_row(&mut self) -> Option<Entry> {
+        let key_bytes = self.take_number()?;
+        let key = self.take(key_bytes)?;
+        let what = self.take_number()?;
+        let (is_new, value_bytes) = (what & 1 == 1, (what / 2).checked_sub(1));
+        let value = match value_bytes {
+            Some(bytes) => Some(Value::Bytes(self.take(bytes)?)),
+            None => None,
+        };
+        Some(Entry { key, write: Write { value, is_new } })
+    }
+
+    fn take_number(&mut self) -> Option<usize> {
+        Some(u32::from_le_bytes(*self.take(4)?.first_chunk()?) as usize)
+    }
+
+    fn take(&mut self, bytes: usize) -> Option<Bytes> {
+        (bytes <= self.rest.len()).then(|| self.rest.split_to(bytes))
+    }
+}
+
+fn decompress(stored: &[u8]) -> Option<Vec<u8>> {
+    let (crc, checked) = stored.split_first_chunk()?;
+    if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
+        return None;
+    }
+    let (bytes, compressed) = checked.split_first_chunk()?;
+    let mut rows = vec![0; u32::from_le_bytes(*bytes) as usize];
+    let found = lz4_flex::block::decompress_into(compressed, &mut rows).ok()?;
+    (found == rows.len()).then_some(rows)
+}
+
+fn damaged(name: &str, what: &str) -> Error {
+    Error::Tables(format!("{name}: {what}"))
+}
+
+/// Writes a table into an empty file.
+pub(crate) struct Writer {
+    name: String,
+    file: Arc<dyn DiskFile>,
+    /// What is in the file, and what comes next.
+    at: u64,
+    piece: Vec<u8>,
+    synced_to: u64,
+    block: Vec<u8>,
+    last_key: Option<Vec<u8>>,
+    hashes: Hashes,
+    filter_from: usize,
+    rows: u64,
+    index: Index,
+    filters: Vec<(u32, Filter)>,
+}
+
+impl Writer {
+    pub(crate) fn new(name: String, file: Arc<dyn DiskFile>) -> Writer {
+        let index = Index { offsets: vec![0], ..Index::default() };
+        Writer {
+            name,
+            file,
+            at: 0,
+            piece: Vec::new(),
+            synced_to: 0,
+            block: Vec::with_capacity(BLOCK_BYTES),
+            last_key: None,
+            hashes: Hashes::default(),
+            filter_from: 0,
+            rows: 0,
+            index,
+            filters: Vec::new(),
+        }
+    }
+
+    /// The next row; keys come in order. `is_new`: no older table has it.
+    pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>, is_new: bool) -> Result<(), Error> {
+        let last_key = self.last_key.get_or_insert_default();
+        if self.rows > 0 && key <= &last_key[..] {
+            return Err(damaged(&self.name, "rows come out of order"));
+        }
+        if self.block.is_empty() {
+            let begin = if self.index.blocks() == 0 { &[] } else { separator(last_key, key) };
+            self.index.keys.extend_from_slice(begin);
+            self.index.key_ends.push(self.index.keys.len() as u32);
+        }
+        let what = value.map_or(0, |value| ((value.len() + 1) << 1) | usize::from(is_new));
+        self.block.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        self.block.extend_from_slice(key);
+        self.block.extend_from_slice(&(what as u32).to_le_bytes());
+        self.block.extend_from_slice(value.unwrap_or_default());
+        self.hashes.add(key);
+        self.rows += 1;
+        last_key.clear();
+        last_key.extend_from_slice(key);
+        if self.block.len() >= BLOCK_BYTES { self.end_block() } else { Ok(()) }
+    }
+
+    fn end_block(&mut self) -> Result<(), Error> {
+        let from = self.piece.len();
+        let room = lz4_flex::block::get_maximum_output_size(self.block.len());
+        self.piece.resize(from + BLOCK_HEADER_BYTES + room, 0);
+        let (header, compressed) = self.piece[from..].split_at_mut(BLOCK_HEADER_BYTES);
+        header[4..].copy_from_slice(&(self.block.len() as u32).to_le_bytes());
+        let bytes = lz4_flex::block::compress_into(&self.block, compressed)
+            .map_err(|error| damaged(&self.name, &error.to_string()))?;
+        self.piece.truncate(from + BLOCK_HEADER_BYTES + bytes);
+        let crc = crc32c::crc32c(&self.piece[from + 4..]);
+        self.piece[from..from + 4].copy_from_slice(&crc.to_le_bytes());
+        self.index.offsets.push(self.at + self.piece.len() as u64);
+        self.block.clear();
+        if self.hashes.len() >= FILTER_HASHES {
+            self.end_filter();
+        }
+        if self.piece.len() >= PIECE_BYTES { self.write_piece() } else { Ok(()) }
+    }
+
+    fn end_filter(&mut self) {
+        self.filters.push((self.filter_from as u32, self.hashes.take()));
+        self.filter_from = self.index.blocks();
+    }
+
+    fn write_piece(&mut self) -> Result<(), Error> {
+        let failed = |error| Error::io(self.name.clone())(error);
+        self.file.write_at(self.at, &self.piece).map_err(failed)?;
+        self.at += self.piece.len() as u64;
+        self.piece.clear();
+        if self.at - self.synced_to >= SYNC_EVERY_BYTES {
+            self.file.sync_data().map_err(failed)?;
+            self.synced_to = self.at;
+        }
+        Ok(())
+    }
+
+    /// Writes the directory. The file is whole then, and not yet durable.
+    pub(crate) fn finish(mut self, about: About) -> Result<SsTable, Error> {
+        if !self.block.is_empty() {
+            self.end_block()?;
+        }
+        if self.hashes.len() > 0 {
+            self.end_filter();
+        }
+        self.write_piece()?;
+        let (rows, index, filters) = (self.rows, self.index, self.filters);
+        let (id, name, file) = (TableId::new(), self.name, self.file);
+        let mut table = SsTable { id, name, file, about, rows, bytes: 0, index, filters };
+        table.write_directory()?;
+        Ok(table)
+    }
+}
+
+impl SsTable {
+    /// Says something else of the same rows.
+    pub(crate) fn with(mut self, about: About) -> Result<SsTable, Error> {
+        self.about = about;
+        self.write_directory()?;
+        Ok(self)
+    }
+
+    fn write_directory(&mut self) -> Result<(), Error> {
+        let marks = self.about.marks.iter().map(|(group, mark)| Ok((*group, mark.encode()?.to_vec())));
+        let cleared = self.about.cleared.iter().map(|range| (range.from.clone(), range.to.clone()));
+        let directory = Directory {
+            first: self.about.first,
+            last: self.about.last,
+            rows: self.rows,
+            cleared: cleared.collect(),
+            marks: marks.collect::<Result<_, Error>>()?,
+            index: std::mem::take(&mut self.index),
+            filters: std::mem::take(&mut self.filters),
+        };
+        let encoded = bincode::DefaultOptions::new().with_fixint_encoding().serialize(&directory);
+        let mut end = encoded.map_err(|error| damaged(&self.name, &error.to_string()))?;
+        let crc = crc32c::crc32c(&end);
+        let at = directory.index.offsets.last().copied().unwrap_or_default();
+        (self.index, self.filters) = (directory.index, directory.filters);
+        let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
+        end.extend_from_slice(&fields);
+        end.extend_from_slice(&crc32c::crc32c(&fields).to_le_bytes());
+        end.extend_from_slice(MAGIC);
+        let failed = |error| Error::io(self.name.clone())(error);
+        self.bytes = at + end.len() as u64;
+        self.file.write_at(at, &end).map_err(failed)?;
+        self.file.set_bytes(self.bytes).map_err(failed)
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        self.file.sync_data().map_err(Error::io(self.name.clone()))
+    }
+
+    /// It has another name now.
+    pub(crate) fn named(self, name: String) -> SsTable {
+        SsTable { name, ..self }
+    }
+}
+
+/// The shortest beginning of `key` that lies behind `last`.
+fn separator<'a>(last: &[u8], key: &'a [u8]) -> &'a [u8] {
+    let common = last.iter().zip(key).take_while(|(last, key)| last == key).count();
+    &key[..(common + 1).min(key.len())]
+}
+
+/// The rows of a table in a range, in order or last first.
+pub(super) struct Rows {
+    table: Arc<SsTable>,
+    range: KeyRange,
+    backward: bool,
+    /// The block that is read next, if there is one.
+    block: Option<usize>,
+    has_begun: bool,
+    rows: std::vec::IntoIter<Entry>,
+}
+
+impl Rows {
+    pub(super) fn new(table: Arc<SsTable>, range: KeyRange, backward: bool) -> Rows {
+        let block = table.block_of(if backward { &range.to } else { &range.from });
+        Rows { table, range, backward, block, has_begun: false, rows: Vec::new().into_iter() }
+    }
+
+    pub(super) fn next(&mut self) -> Result<Option<Entry>, Error> {
+        loop {
+            if let Some(row) = self.rows.next() {
+                return Ok(Some(row));
+            }
+            let Some(block) = self.block.take() else { return Ok(None) };
+            let KeyRange { from, to } = &self.range;
+            // Who reads on reads much, and once.
+            let rest = if self.has_begun { self.table.read(block)? } else { self.table.cached(block)? };
+            self.has_begun = true;
+            let mut found = Block { name: &self.table.name, rest };
+            let mut rows = Vec::new();
+            while let Some(row) = found.next()?
+                && *row.key < **to
+            {
+                if **from <= *row.key {
+                    rows.push(row);
+                }
+            }
+            if self.backward {
+                rows.reverse();
+                let is_last = *self.table.block_begin(block) <= **from;
+                self.block = block.checked_sub(1).filter(|_| !is_last);
+            } else {
+                let next = block + 1;
+                let is_there = next < self.table.blocks() && *self.table.block_begin(next) < **to;
+                self.block = is_there.then_some(next);
+            }
+            self.rows = rows.into_iter();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Disk, sim::SimDisk};
+
+    const NAME: &str = "table";
+
+    fn key(number: u32) -> Vec<u8> {
+        [b"a key of some length ", &number.to_be_bytes()[..]].concat()
+    }
+
+    fn value(number: u32) -> Option<Vec<u8>> {
+        (!number.is_multiple_of(5)).then(|| vec![number as u8; number as usize % 400])
+    }
+
+    fn about() -> About {
+        let cleared = vec![KeyRange { from: b"from".to_vec(), to: b"to".to_vec() }];
+        About { first: 3, last: 5, cleared, marks: [(7, Mark::default())].into() }
+    }
+
+    /// Every other number is a row.
+    fn table(disk: &SimDisk, rows: u32) -> SsTable {
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        for number in 0..rows {
+            writer.put(&key(2 * number), value(number).as_deref(), number % 3 == 0).expect("it writes");
+        }
+        writer.finish(about()).expect("it is whole")
+    }
+
+    fn plain(row: Entry) -> (Vec<u8>, Option<Vec<u8>>, bool) {
+        let value = row.write.value.map(|value| value.to_bytes().to_vec());
+        (row.key.to_vec(), value, row.write.is_new)
+    }
+
+    #[test]
+    fn rows_come_back_by_key_and_by_range() {
+        let disk = SimDisk::new(1);
+        drop(table(&disk, 3_000));
+        let table =
+            Arc::new(SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens"));
+        assert!(table.blocks() > 10 && table.rows() == 3_000);
+        assert_eq!((table.about().first, table.about().last, table.about().marks.len()), (3, 5, 1));
+        assert!(table.about().clears(b"so") && !table.about().clears(b"to"));
+        for number in 0..3_000 {
+            let found = table.get(&key(2 * number), KeyHash::of(&key(2 * number))).expect("it reads");
+            let found = found.expect("it is there");
+            assert_eq!(found.value.map(|value| value.to_bytes().to_vec()), value(number));
+            let between = key(2 * number + 1);
+            assert!(table.get(&between, KeyHash::of(&between)).expect("it reads").is_none());
+        }
+        for (from, to) in [(0, 6_000), (7, 8), (501, 3_333), (5_999, 9_000), (40, 40)] {
+            let expected: Vec<_> = (0..3_000)
+                .filter(|number| (from..to).contains(&(2 * number)))
+                .map(|number| (key(2 * number), value(number), value(number).is_some() && number % 3 == 0))
+                .collect();
+            for backward in [false, true] {
+                let range = KeyRange { from: key(from), to: key(to) };
+                let mut rows = Rows::new(table.clone(), range, backward);
+                let mut found: Vec<_> =
+                    std::iter::from_fn(|| rows.next().expect("it reads")).map(plain).collect();
+                if backward {
+                    found.reverse();
+                }
+                assert_eq!(found, expected, "{from} to {to}, backward: {backward}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_table_without_rows_is_one() {
+        let disk = SimDisk::new(1);
+        drop(table(&disk, 0));
+        let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
+        assert!(table.get(b"key", KeyHash::of(b"key")).expect("it reads").is_none());
+        let range = KeyRange { from: vec![], to: vec![255] };
+        assert!(!table.may_have_any(&range.clone().into()));
+        assert!(Rows::new(Arc::new(table), range, true).next().expect("it reads").is_none());
+    }
+
+    #[test]
+    fn rows_out_of_order_are_refused() {
+        let disk = SimDisk::new(1);
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        writer.put(b"", None, false).expect("the first key of all");
+        writer.put(b"b", None, false).expect("it writes");
+        assert!(writer.put(b"b", None, false).is_err() && writer.put(b"a", None, false).is_err());
+    }
+
+    #[test]
+    fn every_changed_byte_is_noticed() {
+        let disk = SimDisk::new(1);
+        drop(table(&disk, 300));
+        let whole = disk.content(NAME);
+        for at in (0..whole.len()).step_by(101) {
+            disk.flip_bit(NAME, at as u64, 4);
+            let opened = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file"));
+            let read =
+                opened.and_then(|table| (0..table.blocks()).try_for_each(|at| table.block(at).map(drop)));
+            assert!(matches!(read, Err(Error::Tables(_))), "byte {at}: {read:?}");
+            disk.flip_bit(NAME, at as u64, 4);
+        }
+        disk.replace(NAME, Some(whole[..whole.len() - 1].to_vec()));
+        assert!(SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).is_err());
+    }
+
+    #[test]
+    fn a_table_is_what_it_was() {
+        let disk = SimDisk::new(1);
+        drop(table(&disk, 7));
+        let golden = crate::tests::golden::check("sorted-1.bin", &disk.content(NAME));
+        disk.replace(NAME, Some(golden));
+        let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
+        let rows = table.block(0).expect("it reads").into_iter().map(plain);
+        assert!(rows.eq(
+            (0..7).map(|number| {
+                (key(2 * number), value(number), value(number).is_some() && number % 3 == 0)
+            })
+        ));
+    }
+}

@@ -1,0 +1,288 @@
+"""Single workflows that skip time, switched on by a key."""
+
+from ..case import script
+from ..commands import (
+    complete_workflow,
+    continue_as_new,
+    fail_workflow,
+    failure,
+    schedule_activity,
+    seconds,
+    start_child,
+    start_timer,
+)
+from .workflow_options import update_options
+
+HOUR = 60 * 60
+DAY = 24 * HOUR
+SKIPS = {"enabled": True}
+
+
+def options(t, config, **fields):
+    return update_options(t, {"time_skipping_config": config}, "time_skipping_config", **fields)
+
+
+def fast_forward(fast_forward_id, duration, **config):
+    return {**SKIPS, "fast_forward_config": {"id": fast_forward_id, "duration": seconds(duration)}, **config}
+
+
+def hours(t, workflow_id=None, run_id=""):
+    """How many hours after the first event each other one happened."""
+    events = t.events(workflow_id, run_id)
+    first = events[0].event_time.seconds
+    t.note("hours", [f"{e.event_id}: {round((e.event_time.seconds - first) / HOUR)}" for e in events])
+
+
+def awaited(t, fast_forward_id, **fields):
+    return t.call(
+        "PollWorkflowExecutionTimeSkipping",
+        workflow_execution={"workflow_id": t.id},
+        fast_forward_id=fast_forward_id,
+        **fields,
+    )
+
+
+@script
+def timers(t):
+    """Timers are skipped to, one after the other, and nothing while a worker has something to do."""
+    t.start(time_skipping_config=SKIPS)
+    t.describe()
+    t.step(start_timer("a", 10 * HOUR), start_timer("b", 30 * HOUR))
+    t.until_event("TIMER_FIRED")
+    t.describe()
+    t.step()
+    t.step(complete_workflow())
+    t.describe()
+    hours(t)
+    t.history()
+
+
+@script
+def activities(t):
+    """An activity that runs holds time, its pause between two attempts does not."""
+    t.start(time_skipping_config=SKIPS)
+    retry = {"initial_interval": seconds(5 * HOUR), "maximum_attempts": 2}
+    t.step(schedule_activity(t, retry_policy=retry), start_timer("a", 100 * HOUR))
+    t.fail_activity(t.poll_activity(), failure("no"))
+    t.fail_activity(t.poll_activity(), failure("no"))
+    t.step()
+    t.step(complete_workflow())
+    hours(t)
+
+
+@script
+def fast_forwards(t):
+    """Time is skipped up to a moment, and then no more."""
+    t.start(time_skipping_config=fast_forward("f", 15 * HOUR))
+    t.describe()
+    t.step(start_timer("a", 10 * HOUR), start_timer("b", 30 * HOUR))
+    t.step()
+    awaited(t, "f")
+    awaited(t, "g")
+    t.describe()
+    hours(t)
+    t.signal()
+    options(t, fast_forward("g", 5 * HOUR))
+    t.step()
+    awaited(t, "g")
+    awaited(t, "f")
+    t.signal()
+    options(t, SKIPS)
+    t.step()
+    t.step(complete_workflow())
+    awaited(t, "g")
+    hours(t)
+
+
+@script
+def switched_on_later(t):
+    """A workflow that runs begins to skip time, and stops."""
+    t.start()
+    t.step(start_timer("a", 10 * HOUR), start_timer("b", 30 * HOUR))
+    awaited(t, "f")
+    options(t, {"enabled": False})
+    t.describe()
+    t.signal()
+    options(t, {"enabled": True, "max_session_skip_count": 1})
+    t.step()
+    t.until_event("TIMER_FIRED")
+    t.describe()
+    t.step()
+    t.describe()
+    options(t, {})
+    t.describe()
+    t.terminate()
+    t.describe()
+    hours(t)
+
+
+@script
+def refusals(t):
+    """What may not be asked for."""
+    t.start(time_skipping_config={"enabled": False})
+    t.describe()
+    for number, config in enumerate(
+        [
+            {"fast_forward_config": {"id": "f", "duration": seconds(1)}},
+            {**SKIPS, "fast_forward_config": {"duration": seconds(1)}},
+            {**SKIPS, "fast_forward_config": {"id": "f"}},
+            fast_forward("f", 0),
+            fast_forward("f", -1),
+            fast_forward("f" * 1001, 1),
+            {**SKIPS, "max_session_skip_count": -1},
+            {**SKIPS, "max_session_skip_count": 1_000_000},
+        ]
+    ):
+        t.start(t.other(str(number)), time_skipping_config=config)
+        options(t, config)
+    awaited(t, "")
+    awaited(t, "x" * 1001)
+    awaited(t, "f", namespace="no-such-namespace")
+
+
+@script
+def successors_and_children(t):
+    """The time of a workflow goes on in the run after it, and begins in its children."""
+    t.start(time_skipping_config=SKIPS)
+    t.step(start_timer("a", 10 * HOUR))
+    t.step(start_child(t))
+    t.step()
+    t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=t.other("child"))
+    t.describe(t.other("child"))
+    t.complete(t.poll(t.queue_of("child")), start_timer("b", 10 * HOUR))
+    t.complete(t.poll(t.queue_of("child")), complete_workflow())
+    hours(t, t.other("child"))
+    t.step(continue_as_new(t))
+    t.describe()
+    t.step(start_timer("c", 10 * HOUR))
+    t.step(complete_workflow())
+    hours(t)
+
+
+@script
+def no_propagation(t):
+    """Children begin at the time of their parent, and skip none."""
+    t.start(time_skipping_config={**SKIPS, "disable_propagation": True})
+    t.step(start_timer("a", 10 * HOUR))
+    t.step(start_child(t))
+    t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED")
+    t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=t.other("child"))
+    t.describe(t.other("child"))
+    t.terminate(t.other("child"))
+
+
+@script
+def timeouts(t):
+    """A run that waits for nothing else is skipped to its time-out, once it has begun."""
+    t.start(time_skipping_config=SKIPS, workflow_run_timeout=seconds(5 * HOUR))
+    t.step()
+    t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")
+    t.describe()
+    hours(t)
+
+
+@script
+def delays_and_retries(t):
+    """The pause before the first task and between two runs is skipped."""
+    retry = {"initial_interval": seconds(5 * HOUR), "maximum_attempts": 2}
+    t.start(time_skipping_config=SKIPS, workflow_start_delay=seconds(3 * HOUR), retry_policy=retry)
+    t.step(fail_workflow())
+    t.step(complete_workflow())
+    t.describe()
+    hours(t)
+
+
+@script
+def chains(t):
+    """What a run hands on to the next one."""
+    t.start(time_skipping_config={**SKIPS, "max_session_skip_count": 7})
+    t.step(start_timer("a", 10 * HOUR))
+    t.step(continue_as_new(t))
+    t.describe()
+    options(t, fast_forward("f", 30 * HOUR))
+    t.step()
+    awaited(t, "f")
+    t.describe()
+    t.terminate()
+
+
+@script
+def no_more_in_the_next_run(t):
+    """A run that follows one which skips no time any more begins at its time, and skips none."""
+    t.start(time_skipping_config=SKIPS)
+    t.step(start_timer("a", 10 * HOUR))
+    t.until_event("TIMER_FIRED")
+    options(t, {"enabled": False})
+    t.step(continue_as_new(t))
+    t.describe()
+    t.step(complete_workflow())
+    hours(t)
+
+
+@script
+def asked_for_twice(t):
+    """The same configuration again is another event."""
+    t.start()
+    for config in (SKIPS, SKIPS, fast_forward("f", DAY), fast_forward("f", DAY), {}, {}):
+        options(t, config)
+    update_options(t, {"priority": {"priority_key": 2}}, "priority")
+    t.terminate()
+
+
+@script
+def waits(t):
+    """Whoever waits for a moment hears of the end of the workflow, of other moments, and of time-outs."""
+    t.start()
+    options(t, fast_forward("f", DAY))
+    waiting = t.background(
+        "PollWorkflowExecutionTimeSkipping", workflow_execution={"workflow_id": t.id}, fast_forward_id="f"
+    )
+    t.sleep(0.5)
+    awaited(t, "f", timeout=3)
+    options(t, fast_forward("g", DAY))
+    waiting.join()
+    waiting = t.background(
+        "PollWorkflowExecutionTimeSkipping", workflow_execution={"workflow_id": t.id}, fast_forward_id="g"
+    )
+    t.sleep(0.5)
+    options(t, {"enabled": False})
+    waiting.join()
+    options(t, fast_forward("h", DAY))
+    waiting = t.background(
+        "PollWorkflowExecutionTimeSkipping", workflow_execution={"workflow_id": t.id}, fast_forward_id="h"
+    )
+    t.sleep(0.5)
+    t.terminate()
+    waiting.join()
+    awaited(t, "h")
+    t.describe()
+
+
+@script
+def passes_by_itself(t):
+    """A moment comes while a worker is busy."""
+    t.start(time_skipping_config=fast_forward("f", 2))
+    t.poll()
+    awaited(t, "f")
+    t.describe()
+    t.terminate()
+
+
+@script(by_default=True)
+def switched_off(t):
+    """What the server says with its default settings."""
+    t.start(time_skipping_config=SKIPS)
+    t.start()
+    options(t, SKIPS)
+    awaited(t, "f")
+    t.signal_with_start(workflow_id=t.other("s"), time_skipping_config=SKIPS)
+
+
+@script
+def used_up_at_once(t):
+    """An event of changed options has them as they were asked for, though they are used up in the same moment."""
+    t.start()
+    t.step(start_timer("a", 10 * HOUR))
+    options(t, {"enabled": True, "max_session_skip_count": 1})
+    t.until_event("TIMER_FIRED")
+    t.terminate()

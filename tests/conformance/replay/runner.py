@@ -1,0 +1,169 @@
+"""Three SDKs run the same programs, and each replays the histories of all.
+
+The program of an SDK takes `work QUEUE MODE`, with the address in TEMPORAL_ADDRESS, and `replay FILE..`, which writes a
+line of JSON for each file. A worker in the mode `sealed` has a codec and a deployment version, and ours no cache.
+Histories that were changed on purpose show that each replayer can say no.
+"""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import multiprocessing
+import os
+import pathlib
+import secrets
+import subprocess
+import sys
+import tempfile
+import time
+
+from harness import cargo
+from harness.report import Result, selected
+from harness.servers import die_with_parent
+from sdk import rust
+from sdk.runner import LINES_SHOWN_MAX, parsed
+
+MODES = ("plain", "sealed")
+SECONDS_MAX = 120
+FORGED = "forged-"
+# With this flag in a history the official SDKs compare ids and types as well, as they do in their own histories.
+ID_AND_TYPE_CHECKS = 1
+
+
+def run(_judge, subject, options, report):
+    programs = {
+        "everlog": [cargo.beside_server(options, "everlog-cross-replay")],
+        "python": [sys.executable, str(pathlib.Path(__file__).with_name("python.py"))],
+        "rust": [rust.program().path()],
+    }
+    limit = SECONDS_MAX * options.timeout_scale
+    with tempfile.TemporaryDirectory(prefix="conformance-replay-") as folder:
+        folder = pathlib.Path(folder)
+        # The SDK's native threads stay out of the suite's own process.
+        with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as apart:
+            recorded = apart.submit(record, programs, subject.addresses[0], options.only, folder, limit)
+            for result in recorded.result():
+                report.add(result)
+        files = sorted(map(str, folder.glob("*.json")))
+        for sdk, program in programs.items() if files else ():
+            begun = time.monotonic()
+            lines = map(parsed, output([*program, "replay", *files], limit))
+            complaints = {line["case"]: line["complaint"] for line in lines if line}
+            judge(f"by the replayer of {sdk}", files, complaints, begun, report)
+            begun = time.monotonic()
+            plain = [file for file in files if "-plain-" in pathlib.Path(file).name]
+            gate = [cargo.beside_server(options, "everlog"), "replay", "--port", "0", "--task-queue", "gate"]
+            lines = output([*gate, *plain, "--", *program, "work", "gate", "plain"], limit)
+            complaints = dict(line[5:].partition(": ")[::2] for line in lines if line[:5] in ("ok   ", "FAIL "))
+            judge(f"by `everlog replay` with a worker of {sdk}", plain, complaints, begun, report)
+
+
+def output(command, limit) -> list[str]:
+    return subprocess.run(command, capture_output=True, text=True, timeout=limit).stdout.splitlines()
+
+
+def judge(how, files, complaints, begun, report):
+    """One case for the histories of each SDK, and one for the forged ones."""
+    for origin in ("everlog-", "python-", "rust-", FORGED):
+        own = [file for file in files if pathlib.Path(file).name.startswith(origin)]
+        wrong = [
+            f"{pathlib.Path(file).name}: {complaints.get(file, 'no word of it') or 'it replays'}"
+            for file in own
+            if file not in complaints or bool(complaints[file]) != (origin == FORGED)
+        ]
+        if own:
+            name = f"replay/{len(own)} {origin[:-1]} histories {how}"
+            report.add(Result(name, time.monotonic() - begun, "\n".join(wrong[:LINES_SHOWN_MAX])))
+
+
+def record(programs, address, only, folder, limit) -> list[Result]:
+    nonce = secrets.token_hex(3)
+    with contextlib.ExitStack() as stack:
+        for sdk, program in programs.items():
+            for mode in MODES:
+                command = [*program, "work", f"{sdk}-{mode}-{nonce}", mode]
+                env = dict(os.environ, TEMPORAL_ADDRESS=address)
+                stack.callback(subprocess.Popen(command, env=env, preexec_fn=die_with_parent).kill)
+        return [
+            result
+            for mode in MODES
+            for result in asyncio.run(record_mode(list(programs), mode, nonce, address, only, folder, limit))
+        ]
+
+
+async def record_mode(sdks, mode, nonce, address, only, folder, limit) -> list[Result]:
+    from temporalio.client import Client
+
+    from . import python, scenarios
+
+    client = await Client.connect(address, data_converter=python.SEALED if mode == "sealed" else python.PLAIN)
+    queues = {sdk: f"{sdk}-{mode}-{nonce}" for sdk in sdks}
+    # Our worker carries out the Nexus operations of all.
+    await asyncio.wait_for(prepare(client, queues["everlog"], queues.values() if mode == "sealed" else ()), limit)
+    turns = asyncio.Semaphore(16)
+
+    async def one(name, scenario, queue):
+        async with turns:
+            begun, expected = time.monotonic(), scenarios.SCENARIOS[scenario]
+            workflow = f"{queue}-{scenario.replace(':', '').replace(' ', '-')}"
+            try:
+                played = scenarios.play(client, scenario, workflow, queue, queues["everlog"])
+                outcome = await asyncio.wait_for(played, limit)
+            except Exception as error:
+                outcome = repr(error)
+            complaint = "" if outcome == expected else f"{outcome} is not {expected}"
+            return Result(name, time.monotonic() - begun, complaint)
+
+    cases = [(f"replay/{sdk} {mode}: {each}", each, queues[sdk]) for each in scenarios.SCENARIOS for sdk in sdks]
+    results = await asyncio.gather(*(one(*case) for case in cases if selected(case[0], only)))
+    for sdk, queue in queues.items():
+        async for listed in client.list_workflows(f"TaskQueue = '{queue}'"):
+            history = await client.get_workflow_handle(listed.id, run_id=listed.run_id).fetch_history()
+            steps = listed.id.partition(nonce)[2].replace("/", "+").replace(":", "")
+            save(history, folder, f"{sdk}-{mode}{steps}.{listed.run_id}.json")
+    return results
+
+
+async def prepare(client, endpoint, deployments):
+    from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
+    from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest, CreateNexusEndpointRequest
+    from temporalio.api.workflowservice.v1 import SetWorkerDeploymentCurrentVersionRequest
+    from temporalio.service import RPCError
+
+    target = EndpointTarget(worker=EndpointTarget.Worker(namespace="default", task_queue=endpoint))
+    create = CreateNexusEndpointRequest(spec=EndpointSpec(name=endpoint, target=target))
+    await client.operator_service.create_nexus_endpoint(create)
+    number = {"CustomIntField": "INDEXED_VALUE_TYPE_INT"}
+    await client.operator_service.add_search_attributes(
+        AddSearchAttributesRequest(namespace="default", search_attributes=number)
+    )
+    for name in deployments:
+        current = SetWorkerDeploymentCurrentVersionRequest(namespace="default", deployment_name=name, build_id="1")
+        while True:
+            # The version is unknown until its worker has polled.
+            with contextlib.suppress(RPCError):
+                await client.workflow_service.set_worker_deployment_current_version(current)
+                break
+            await asyncio.sleep(0.2)
+
+
+def save(history, folder, name):
+    completed = [event for event in history.events if event.HasField("workflow_task_completed_event_attributes")]
+    # A child may be terminated before its first task.
+    if not completed:
+        return
+    completed[0].workflow_task_completed_event_attributes.sdk_metadata.core_used_flags.append(ID_AND_TYPE_CHECKS)
+    write(history, folder / name)
+    if "-plain-sleep-call." in name:
+        for what, old, new in ("type", '"add_one"', '"another"'), ("timer", '"timerId": "1"', '"timerId": "7"'):
+            write(history.from_json("", history.to_json().replace(old, new)), folder / f"{FORGED}{what}-{name}")
+        history.events[-1].event_type = "EVENT_TYPE_WORKFLOW_EXECUTION_FAILED"
+        history.events[-1].workflow_execution_failed_event_attributes.failure.message = "another end"
+        write(history, folder / f"{FORGED}end-{name}")
+
+
+def write(history, file):
+    from temporalio.api.history.v1 import History
+
+    file.write_text(history.to_json())
+    file.with_suffix(".json.pb").write_bytes(History(events=history.events).SerializeToString())
