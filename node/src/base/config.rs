@@ -147,6 +147,8 @@ pub struct Store {
     /// Applied changes go to the tables' file after so many bytes, or so many seconds.
     pub checkpoint_bytes: usize,
     pub checkpoint_seconds: u64,
+    /// When the sorted tables take more than so many bytes, the rows of the oldest move into sled.
+    pub sorted_bytes_max: u64,
     /// Memory for pages of the tables' file.
     pub cache_bytes: u64,
     /// New work is refused when less than this is free on the disks of too many nodes, or less than a tenth of a
@@ -254,6 +256,7 @@ impl Default for Store {
             batch_bytes_max: wal.batch_bytes_max,
             checkpoint_bytes: checkpoint.overlay_bytes_max,
             checkpoint_seconds: checkpoint.every.as_secs(),
+            sorted_bytes_max: checkpoint.sorted_bytes_max,
             cache_bytes,
             free_bytes_min: 1 << 30,
             unsafe_tables: false,
@@ -377,6 +380,7 @@ impl Store {
         options.wal.log_bytes_max = self.log_bytes_max;
         options.wal.batch_bytes_max = self.batch_bytes_max;
         options.checkpoint.overlay_bytes_max = self.checkpoint_bytes;
+        options.checkpoint.sorted_bytes_max = self.sorted_bytes_max;
         options.checkpoint.every = Duration::from_secs(self.checkpoint_seconds);
         options
     }

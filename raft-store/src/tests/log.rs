@@ -139,6 +139,23 @@ fn a_damaged_last_write_is_cut_only_where_others_have_it() {
 }
 
 #[test]
+fn zeros_in_a_damaged_last_write_do_not_make_it_a_torn_one() {
+    run(async {
+        let world = World::new(1);
+        let store = world.open().expect("it opens");
+        let mut group = Group::open(&store, 3).expect("a group");
+        group.append_durably(0, &[&[0; 2_000][..], b"the end"].concat()).await;
+        drop((group, store));
+        let last = last_record(&world.disk.content(FIRST_SEGMENT));
+        for at in [last.start + 60, last.start + 1_000, last.end - 1] {
+            world.disk.flip_bit(FIRST_SEGMENT, at as u64, 3);
+            assert!(matches!(world.open().err(), Some(Error::DamagedEnd { .. })), "byte {at}");
+            world.disk.flip_bit(FIRST_SEGMENT, at as u64, 3);
+        }
+    });
+}
+
+#[test]
 fn damage_before_a_later_write_is_refused_and_nothing_is_cut() {
     run(async {
         let world = World::new(1);

@@ -10,15 +10,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     Recovered, Shared, Wal, WalOptions,
-    record::{self, Kind, NO_GROUP},
+    record::{self, Kind, NO_GROUP, SECTOR_BYTES},
     segment::{self, FOLDER, Place, Segment},
     spare::{self, Spares},
     writer::Writer,
 };
 use crate::{Error, disk::Disk};
-
-/// Disks write at least so much at once.
-const SECTOR_BYTES: usize = 512;
 
 /// Opens the log and finds out where every group stands. If it `may_lack_end`, a damaged last write is cut off.
 pub(crate) fn open(
@@ -242,10 +239,8 @@ fn is_torn(content: &[u8], at: usize) -> bool {
     if content[at..].starts_with(&[0; 4]) || at + claimed > content.len() {
         return true;
     }
-    let end = (at + claimed.max(record::HEADER_BYTES)).min(content.len());
-    std::iter::successors(Some(sector_end(at)), |from| Some(sector_end(*from)))
-        .take_while(|from| *from < end)
-        .any(is_missing)
+    let lacks_header = sector_end(at) < at + record::HEADER_BYTES && is_missing(sector_end(at));
+    lacks_header || record::lacks_sector(&content[at..at + claimed], at)
 }
 
 /// The offset of a good record in `rest` that was part of a write that began after `bad`. Only zeros follow

@@ -1,14 +1,14 @@
 //! One record of the log, byte by byte.
 //!
 //! ```text
-//! length u32 | crc32c u32 | group u64 | kind u8 | term u64 | index u64 | chain u64 | batch u64 | body
+//! length u32 | crc32c u32 | group u64 | kind u8 | term u64 | index u64 | chain u64 | batch u40 | blank u24 | body
 //! ```
 //!
 //! Little-endian. `length` counts everything after itself, the checksum covers everything after itself.
 //! `chain` is the hash of the group's previous record, so that a record can't go missing in the middle
 //! unnoticed. `batch` is the offset at which the write began that this record was part of: what follows a
 //! bad record *in the same write* was never acknowledged, what was written later proves that the bad one
-//! was once good.
+//! was once good. `blank` counts the sectors in which the body has only zeros: a record with more of them was torn.
 //!
 //! Whoever appends leaves a record without chain, batch and checksum ([`begin`], [`end`]): those depend on
 //! the order of all records, which only the writer knows ([`seal`]).
@@ -23,6 +23,10 @@ const INDEX_AT: usize = 25;
 const CHAIN_AT: usize = 33;
 const BATCH_AT: usize = 41;
 pub(crate) const HEADER_BYTES: usize = 49;
+/// Of the eight bytes that `batch` shares with `blank`.
+const BATCH_BITS: u32 = 40;
+/// Disks write at least so much at once.
+pub(crate) const SECTOR_BYTES: usize = 512;
 /// Larger than the largest legal entry; what claims to be larger is damaged.
 pub const RECORD_BYTES_MAX: usize = 128 << 20;
 
@@ -81,13 +85,30 @@ pub(crate) fn end(out: &mut [u8], start: usize) -> usize {
     bytes
 }
 
-/// Gives a record its place, and returns the group's new chain hash.
-pub(crate) fn seal(record: &mut [u8], chain: u64, batch: u64) -> u64 {
+/// Gives a record its place, at `offset` of a segment, and returns the group's new chain hash.
+pub(crate) fn seal(record: &mut [u8], chain: u64, batch: u64, offset: u64) -> u64 {
+    let shared = batch | blank_sectors(record, offset as usize) << BATCH_BITS;
     record[CHAIN_AT..BATCH_AT].copy_from_slice(&chain.to_le_bytes());
-    record[BATCH_AT..HEADER_BYTES].copy_from_slice(&batch.to_le_bytes());
+    record[BATCH_AT..HEADER_BYTES].copy_from_slice(&shared.to_le_bytes());
     let crc = crc32c::crc32c(&record[GROUP_AT..]);
     record[CRC_AT..GROUP_AT].copy_from_slice(&crc.to_le_bytes());
     next_chain(chain, crc, record.len())
+}
+
+/// Of the sectors that begin in the body of a record at `offset`, those in which it has only zeros.
+fn blank_sectors(record: &[u8], offset: usize) -> u64 {
+    let first = (offset + HEADER_BYTES).next_multiple_of(SECTOR_BYTES) - offset;
+    let sectors = record.get(first..).unwrap_or_default().chunks(SECTOR_BYTES);
+    sectors.filter(|sector| sector.iter().all(|byte| *byte == 0)).count() as u64
+}
+
+/// Whether the body of a record at `offset` has more blank sectors than it was sealed with.
+pub(crate) fn lacks_sector(record: &[u8], offset: usize) -> bool {
+    number(record, BATCH_AT).is_some_and(|shared| blank_sectors(record, offset) > shared >> BATCH_BITS)
+}
+
+fn batch(record: &[u8]) -> Option<u64> {
+    Some(number(record, BATCH_AT)? % (1 << BATCH_BITS))
 }
 
 /// The chain hash after a record. Over the checksum, which stands for all the bytes.
@@ -134,7 +155,7 @@ pub(crate) fn read(bytes: &[u8]) -> Option<Read<'_>> {
     Some(Read {
         head,
         chain,
-        batch: number(record, BATCH_AT)?,
+        batch: batch(record)?,
         body: &record[HEADER_BYTES..],
         bytes: record.len(),
         next_chain: next_chain(chain, crc, record.len()),
@@ -144,7 +165,7 @@ pub(crate) fn read(bytes: &[u8]) -> Option<Read<'_>> {
 /// Whether a good record begins here that was part of a write which began in `writes`. Cheap where there
 /// is none, so that it can be asked of every byte of a segment.
 pub(crate) fn is_of_write(bytes: &[u8], writes: std::ops::RangeInclusive<u64>) -> bool {
-    let plausible = number(bytes, BATCH_AT).is_some_and(|batch| writes.contains(&batch));
+    let plausible = batch(bytes).is_some_and(|batch| writes.contains(&batch));
     plausible && read(bytes).is_some_and(|record| writes.contains(&record.batch))
 }
 
@@ -184,7 +205,7 @@ mod tests {
         let start = begin(&mut bytes, &head);
         bytes.extend(b"body");
         assert_eq!(end(&mut bytes, start), HEADER_BYTES + 4);
-        let chain = seal(&mut bytes, 77, 4096);
+        let chain = seal(&mut bytes, 77, 4096, 4096);
         let back = read(&bytes).expect("a good record");
         assert_eq!((back.head, back.chain, back.batch), (head, 77, 4096));
         assert_eq!((back.body, back.next_chain), (&b"body"[..], chain));
@@ -201,7 +222,7 @@ mod tests {
         let mut bytes = Vec::new();
         let start = begin(&mut bytes, &Head { group: 1, kind: Kind::Vote, term: 0, index: 0 });
         end(&mut bytes, start);
-        seal(&mut bytes, 0, 5000);
+        seal(&mut bytes, 0, 5000, 5000);
         assert!(is_of_write(&bytes, 4097..=6000));
         assert!(!is_of_write(&bytes, 5001..=6000));
         assert!(!is_of_write(&bytes[..20], 0..=6000));
@@ -217,7 +238,7 @@ mod tests {
             let start = begin(&mut bytes, &head);
             bytes.extend(b"body");
             end(&mut bytes, start);
-            chain = seal(&mut bytes[start..], chain, 4096);
+            chain = seal(&mut bytes[start..], chain, 4096, 4096);
         }
         let golden = crate::tests::golden::check("records-1.bin", &bytes);
         let (mut rest, mut chain) = (&golden[..], 77);

@@ -108,7 +108,7 @@ impl Writer {
             Some((segment, at)) => (segment, at, at),
             None => self.roll(bytes)?,
         };
-        self.seal(&mut waiting.records, batch)?;
+        self.seal(&mut waiting.records, batch, base)?;
         segment.file.write_at(base, &waiting.records)?;
         if planted::is(Bug::EarlyAck) {
             tell(waiting, segment.number, base);
@@ -132,15 +132,16 @@ impl Writer {
     }
 
     /// Gives all records their places in the chains of their groups.
-    fn seal(&mut self, mut records: &mut [u8], batch: u64) -> io::Result<()> {
+    fn seal(&mut self, mut records: &mut [u8], batch: u64, mut offset: u64) -> io::Result<()> {
         while let Some(size) = record::size(records) {
             let (sealed, rest) = records.split_at_mut(size);
             if let Some(head) = record::head(sealed) {
                 let standing = self.standing.entry(head.group).or_default();
-                standing.chain = record::seal(sealed, standing.chain, batch);
+                standing.chain = record::seal(sealed, standing.chain, batch, offset);
                 standing.note(&head, &sealed[record::HEADER_BYTES..]);
             }
             records = rest;
+            offset += size as u64;
         }
         if !records.is_empty() {
             // What is not sealed would be taken for damage when it is read again.
@@ -170,7 +171,7 @@ impl Writer {
             let start = record::begin(&mut out, &Head { group, kind, term: 0, index });
             out.extend_from_slice(body);
             record::end(&mut out, start);
-            record::seal(&mut out[start..], chain, batch)
+            record::seal(&mut out[start..], chain, batch, batch + start as u64)
         };
         for (&group, standing) in &mut self.standing {
             put(group, Kind::Begin, 0, &[], standing.chain);

@@ -23,11 +23,11 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-cluster-tests", &["everlog-proto"]),
     ("everlog-cross-replay", &["everlog-client"]),
     ("everlog-load", &["everlog-client"]),
-    ("everlog-power-cut", &["everlog-raft-store"]),
+    ("everlog-power-cut", &["everlog-node", "everlog-proto", "everlog-raft-store"]),
 ];
 
 /// The one program with unsafe code, which the lints of the workspace forbid: it stands in for the C library.
-const WITH_OWN_LINTS: &str = "raft-store/power-cut/Cargo.toml";
+const WITH_OWN_LINTS: &str = "tests/power-cut/Cargo.toml";
 
 const INHERITED: &[&str] =
     &["version.workspace = true", "edition.workspace = true", "license.workspace = true"];

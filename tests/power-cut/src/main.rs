@@ -9,11 +9,14 @@
 //! these cuts would prove nothing; and each must be refused, rather than answered from tables that have lost
 //! rows.
 //!
+//! Then a whole [node] goes through a fifth as many cuts.
+//!
 //! ```text
 //! cargo run [cuts [seed]]
 //! ```
 
 mod cut;
+mod node;
 mod record;
 
 use std::{
@@ -43,9 +46,10 @@ use openraft::{
     },
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use record::{Event, Recording};
+use record::Recording;
 
 const CUTS: usize = 200;
+const CUTS_PER_CUT_OF_A_NODE: usize = 5;
 const CUTS_OF_A_CHECKPOINT: usize = 25;
 /// So many cuts are also made without the flag, of every checkpoint.
 const CUTS_WITHOUT_FLAG: usize = 25;
@@ -241,10 +245,7 @@ async fn main() -> ExitCode {
             let first = if flag == Flag::Holds && number % 2 == 0 { 0 } else { events.len() * 3 / 4 };
             let at = random.random_range(first..=events.len());
             cut::leave(&expected.recording, at, flag, &mut random, &left);
-            let told = events[..at].iter().rev().find_map(|event| match event {
-                Event::Acknowledged { entries } => Some(*entries),
-                _ => None,
-            });
+            let told = expected.recording.acknowledged_before(at);
             let acknowledged = told.unwrap_or(next - ENTRIES_OF_A_CHECKPOINT);
             match (flag, start(&left, &expected, acknowledged).await) {
                 (Flag::Holds, Found::Whole) => whole += 1,
@@ -255,6 +256,12 @@ async fn main() -> ExitCode {
                 }
             }
         }
+    }
+    drop(std::panic::take_hook());
+    let of_node = cuts / CUTS_PER_CUT_OF_A_NODE;
+    match tokio::task::block_in_place(|| node::cut(&work, of_node, &mut random)) {
+        Ok(()) => println!("{of_node} cuts of a whole node left all there"),
+        Err(error) => wrong.push(format!("a whole node: {error:#}")),
     }
     let _ = fs::remove_dir_all(&work);
     for what in &wrong {

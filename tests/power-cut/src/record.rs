@@ -103,6 +103,14 @@ pub fn acknowledged(entries: u64) {
 }
 
 impl Recording {
+    /// How many were acknowledged before an event, if any was in this recording.
+    pub fn acknowledged_before(&self, at: usize) -> Option<u64> {
+        self.events[..at].iter().rev().find_map(|event| match event {
+            Event::Acknowledged { entries } => Some(*entries),
+            _ => None,
+        })
+    }
+
     fn id(&mut self, inode: u64) -> FileId {
         let next = self.next;
         let file = *self.files.entry(inode).or_insert(next);

@@ -1,0 +1,143 @@
+//! The same cuts under a whole node, from its start to its stop, while a client starts and signals workflows.
+//!
+//! The node must become ready on the files that are left, and its API must show each acknowledged call once.
+
+use std::{fs, path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use everlog_node::{base::config::Config, host, shells::everlog::Everlog};
+use everlog_proto::api::{
+    common::v1::{WorkflowExecution, WorkflowType},
+    enums::v1::EventType,
+    taskqueue::v1::TaskQueue,
+    workflowservice::v1::{
+        GetWorkflowExecutionHistoryRequest, SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest,
+        workflow_service_client::WorkflowServiceClient,
+    },
+};
+use rand::{Rng, rngs::StdRng};
+use tokio::sync::oneshot;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::{
+    LOOK_EVERY, SETTLE,
+    cut::{self, Flag},
+    record,
+};
+
+type Client = WorkflowServiceClient<Channel>;
+
+const NAMESPACE: &str = "default";
+/// Calls in one life of the node.
+const CALLS: u64 = 200;
+/// The first call for a workflow starts it, and the others signal it.
+const CALLS_OF_A_WORKFLOW: u64 = 4;
+const CUTS_OF_A_LIFE: usize = 20;
+const LIFE_MAX: Duration = Duration::from_secs(120);
+
+/// Makes so many cuts. The first one that loses something is the error.
+pub fn cut(work: &Path, cuts: usize, random: &mut StdRng) -> Result<()> {
+    let (live, left) = (work.join("node"), work.join("node-left"));
+    for done in (0..cuts).step_by(CUTS_OF_A_LIFE) {
+        // An earlier life leaves rows that the cuts could damage.
+        with_node(&live, async |client| call(client, 0).await)?;
+        std::thread::sleep(SETTLE);
+        record::begin(&live);
+        with_node(&live, async |client| call(client, CALLS).await)?;
+        let recording = record::end();
+        for _ in 0..CUTS_OF_A_LIFE.min(cuts - done) {
+            let at = random.random_range(0..=recording.events.len());
+            cut::leave(&recording, at, Flag::Holds, random, &left);
+            let acknowledged = recording.acknowledged_before(at).unwrap_or(CALLS);
+            with_node(&left, async |client| check(client, acknowledged).await)
+                .with_context(|| format!("event {at} of {}", recording.events.len()))?;
+        }
+        fs::remove_dir_all(&live)?;
+    }
+    Ok(())
+}
+
+fn execution(call: u64) -> WorkflowExecution {
+    WorkflowExecution { workflow_id: (call / CALLS_OF_A_WORKFLOW).to_string(), run_id: String::new() }
+}
+
+async fn call(mut client: Client, first: u64) -> Result<()> {
+    for call in first..first + CALLS {
+        if call.is_multiple_of(CALLS_OF_A_WORKFLOW) {
+            let start = StartWorkflowExecutionRequest {
+                namespace: NAMESPACE.into(),
+                workflow_id: execution(call).workflow_id,
+                workflow_type: Some(WorkflowType { name: "waits".into() }),
+                task_queue: Some(TaskQueue { name: "nobody".into(), ..Default::default() }),
+                ..Default::default()
+            };
+            client.start_workflow_execution(start).await?;
+        } else {
+            let signal = SignalWorkflowExecutionRequest {
+                namespace: NAMESPACE.into(),
+                workflow_execution: Some(execution(call)),
+                signal_name: call.to_string(),
+                ..Default::default()
+            };
+            client.signal_workflow_execution(signal).await?;
+        }
+        record::acknowledged(call + 1);
+    }
+    Ok(())
+}
+
+async fn check(mut client: Client, acknowledged: u64) -> Result<()> {
+    for first in (0..acknowledged).step_by(CALLS_OF_A_WORKFLOW as usize) {
+        let request = GetWorkflowExecutionHistoryRequest {
+            namespace: NAMESPACE.into(),
+            execution: Some(execution(first)),
+            ..Default::default()
+        };
+        let history = client.get_workflow_execution_history(request).await?.into_inner().history;
+        let events = history.unwrap_or_default().events;
+        let signals =
+            events.iter().filter(|event| event.event_type() == EventType::WorkflowExecutionSignaled);
+        let found = 1 + signals.count() as u64;
+        // One call may have been under way.
+        let [least, most] = [0, 1].map(|more| (acknowledged + more - first).min(CALLS_OF_A_WORKFLOW));
+        ensure!((least..=most).contains(&found), "from call {first} on, {found} are there, and not {least}");
+    }
+    Ok(())
+}
+
+/// A node that is elected at once, makes checkpoints often, and moves each of them into sled.
+fn config(folder: &Path) -> Config {
+    let mut config = Config { data_dir: folder.to_owned(), bootstrap_expect: 1, ..Config::default() };
+    for listen in [&mut config.api.listen, &mut config.peer.listen, &mut config.metrics.listen] {
+        listen.set_port(0);
+    }
+    let (raft, store) = (&mut config.raft, &mut config.store);
+    (raft.shards, raft.snapshot_entries, raft.snapshot_keep_entries) = (2, 40, 5);
+    (raft.heartbeat_ms, raft.election_min_ms, raft.election_max_ms) = (20, 40, 60);
+    (store.segment_bytes, store.checkpoint_bytes, store.sorted_bytes_max) = (1 << 20, 32 << 10, 0);
+    (store.unsafe_tables, store.free_bytes_min) = (true, 0);
+    config
+}
+
+/// Starts a node, works with it when it is ready, and stops it.
+fn with_node(folder: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Result<()> {
+    let (up, is_up) = oneshot::channel();
+    let up =
+        |node: &host::Node, addresses: &host::Addresses| drop(up.send((node.health.clone(), addresses.api)));
+    let working = async {
+        let (health, address) = is_up.await?;
+        while !health.ready().0 {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        work(Client::new(Endpoint::from_shared(format!("http://{address}"))?.connect().await?)).await
+    };
+    let mut worked = Err(anyhow!("the node did not serve"));
+    let stop = async {
+        if let Ok(outcome) = tokio::time::timeout(LIFE_MAX, working).await {
+            worked = outcome;
+        }
+    };
+    let node = host::run(config(folder), Arc::new(Everlog::default()), up, stop);
+    tokio::runtime::Runtime::new()?.block_on(node)?;
+    worked
+}
