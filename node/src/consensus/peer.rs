@@ -1,7 +1,7 @@
 //! One connection to each other node, and the port where they call this one.
 //!
 //! Everything that two nodes say to each other goes over one HTTP/2 connection in each direction: the
-//! Raft traffic of all groups (two streams, see [`link`]), snapshots, the engine's internal
+//! Raft traffic of all groups (see [`link`]), snapshots, the engine's internal
 //! requests, and calls of the public API that belong to another node's shard. Each call names the
 //! cluster and the node it is meant for, so that a wrong address or a node of another cluster is found
 //! at once and not after it has voted.
@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everlog_engine::base::time::Time;
 use everlog_proto::cluster as proto;
+use everlog_proto::cluster::raft_message::Body;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -290,6 +291,18 @@ impl Peers {
     /// One internal request to a node; this node answers its own requests without the network.
     pub async fn internal(&self, node: u64, request: Bytes) -> Result<Bytes, Status> {
         self.internal_within(node, request, INTERNAL_TIMEOUT).await
+    }
+
+    /// The same for a request that is frequent and soon answered. Those of one moment travel together.
+    pub async fn internal_brief(&self, node: u64, request: Bytes) -> Result<Bytes, Status> {
+        let Some(peer) = self.peer(node).ok().filter(|peer| peer.link.takes_internal()) else {
+            return Box::pin(self.internal(node, request)).await;
+        };
+        match peer.link.request(Lane::Internal, 0, Body::Internal(request), INTERNAL_TIMEOUT).await {
+            Ok(Body::Internal(answer)) => Ok(answer),
+            Ok(_) => Err(Status::unavailable("the answer does not fit the request")),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
     }
 
     pub async fn internal_within(

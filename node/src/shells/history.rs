@@ -13,16 +13,14 @@ use crate::{
     api::backend::{HistoryRead, Order},
     shells::{
         machine,
-        messages::{self, NodeMessage, NodeReply, misfit},
+        messages::{self, NodeMessage, NodeReply},
         router::{Place, Router},
     },
 };
 
 /// How long this node may take to apply what another one has told it of.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Then the leader is asked for the rows: this node may not hear it.
-const CATCH_UP_PATIENCE: Duration = Duration::from_millis(250);
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(1);
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(5);
 
 /// Rows of a run's history: each a `History` message with the events of one commit.
 pub async fn read(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
@@ -30,20 +28,20 @@ pub async fn read(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Ve
         return Ok(Vec::new());
     }
     let place = router.locate(&run.workflow.namespace_id, &run.workflow.workflow_id);
+    // A follower hears late what is committed, so asking is faster than waiting. It waits if the leader is gone.
     if let Place::There { node, .. } = place
-        && catch_up(router.tables(), run, read.to, CATCH_UP_PATIENCE).await.is_err()
+        && !has_applied(router.tables(), run, read.to)
+        && let Ok(NodeReply::History(rows)) =
+            messages::send_to(router, node, NodeMessage::History { run: run.clone(), read }).await
     {
-        return match messages::send_to(router, node, NodeMessage::History { run: run.clone(), read }).await? {
-            NodeReply::History(rows) => Ok(rows),
-            _ => Err(misfit()),
-        };
+        return Ok(rows);
     }
     read_here(router.tables(), run, read).await
 }
 
 /// The same from the tables of this node alone.
 pub async fn read_here(tables: &Tables, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
-    catch_up(tables, run, read.to, CATCH_UP_TIMEOUT).await?;
+    catch_up(tables, run, read.to).await?;
     let (start, number) = (rows::history_start(run), |event_id: i64| event_id.max(0) as u64);
     let end = number(read.to.saturating_add(1));
     // The row that holds the first event may begin before it.
@@ -67,20 +65,21 @@ pub async fn read_here(tables: &Tables, run: &RunKey, read: HistoryRead) -> Resu
 }
 
 /// Waits until this node has applied the run up to an event. Its shard's leader may be another node.
-async fn catch_up(tables: &Tables, run: &RunKey, event_id: i64, within: Duration) -> Result<(), Reject> {
-    let deadline = tokio::time::Instant::now() + within;
-    loop {
-        let execution = tables
-            .get(&rows::execution_key(run))
-            .and_then(|value| machine::state_of::<Execution>(value).ok());
-        if execution.is_some_and(|execution| execution.history_length() >= event_id) {
-            return Ok(());
-        }
+async fn catch_up(tables: &Tables, run: &RunKey, event_id: i64) -> Result<(), Reject> {
+    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+    while !has_applied(tables, run, event_id) {
         if tokio::time::Instant::now() >= deadline {
             return Err(behind());
         }
         tokio::time::sleep(CATCH_UP_PAUSE).await;
     }
+    Ok(())
+}
+
+fn has_applied(tables: &Tables, run: &RunKey, event_id: i64) -> bool {
+    let execution =
+        tables.get(&rows::execution_key(run)).and_then(|value| machine::state_of::<Execution>(value).ok());
+    execution.is_some_and(|execution| execution.history_length() >= event_id)
 }
 
 fn behind() -> Reject {

@@ -247,6 +247,21 @@ pub struct WireTask {
 }
 
 impl NodeMessage {
+    /// Whether it is one of those that bring a task to its worker.
+    pub fn is_brief(&self) -> bool {
+        matches!(
+            self,
+            Self::Offer { .. }
+                | Self::OfferRefused { .. }
+                | Self::NoRoom(_)
+                | Self::TakeWorkflowTask { .. }
+                | Self::TakeActivityTask { .. }
+                | Self::TakeQuery { .. }
+                | Self::TakeStandaloneActivity { .. }
+                | Self::History { .. }
+        )
+    }
+
     pub fn encode(&self) -> Bytes {
         codec::encode(KIND, VERSION, self).into()
     }

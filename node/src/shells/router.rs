@@ -205,12 +205,11 @@ impl Router {
 
     pub async fn internal(&self, node: u64, request: &NodeMessage) -> Result<NodeReply, Reject> {
         let lost = |why: String| Reject::Unavailable(why);
-        let bytes = self
-            .inner
-            .peers
-            .internal(node, request.encode())
-            .await
-            .map_err(|status| lost(status.to_string()))?;
+        let answer = match request.is_brief() {
+            true => self.inner.peers.internal_brief(node, request.encode()).await,
+            false => Box::pin(self.inner.peers.internal(node, request.encode())).await,
+        };
+        let bytes = answer.map_err(|status| lost(status.to_string()))?;
         NodeReply::decode(&bytes).map_err(|error| lost(error.to_string()))
     }
 

@@ -1,7 +1,8 @@
-//! The Raft traffic to one node: many requests in flight, of all groups, over two HTTP/2 streams.
+//! The Raft traffic to one node: many requests in flight, of all groups, over three HTTP/2 streams.
 //!
 //! Entries have a stream of their own. However large they are, heartbeats and votes do not wait behind
-//! them, nor do the answers: HTTP/2 cuts what the streams of a connection send, and takes turns.
+//! them, nor do the answers: HTTP/2 cuts what the streams of a connection send, and takes turns. The third stream
+//! carries the brief requests that every task needs: a call of its own would cost each of them more than its work.
 //!
 //! Sixteen groups that each send a heartbeat five times a second are cheap this way: what is ready at
 //! the same moment travels in one frame, and no call is set up and torn down for it. A request is put
@@ -68,13 +69,15 @@ pub enum LinkError {
 pub enum Lane {
     Control,
     Entries,
+    Internal,
 }
 
-/// A cheap handle to both streams.
+/// A cheap handle to all streams.
 #[derive(Clone)]
 pub struct Link {
     control: Line,
     entries: Line,
+    internal: Line,
 }
 
 /// A cheap handle to one stream.
@@ -119,7 +122,7 @@ impl Link {
             Line { node, outgoing, state }
         };
         let control = line(None);
-        Self { entries: line(Some(&control)), control }
+        Self { entries: line(Some(&control)), internal: line(Some(&control)), control }
     }
 
     /// Puts a request in line now; the future is its answer. Those of one lane keep their order.
@@ -133,6 +136,7 @@ impl Link {
         let line = match lane {
             Lane::Control => &self.control,
             Lane::Entries => &self.entries,
+            Lane::Internal => &self.internal,
         };
         let node = line.node;
         let (answer, answered) = oneshot::channel();
@@ -156,7 +160,13 @@ impl Link {
 
     /// Whether a task behind this handle is gone. While there is a handle, only a panic ends one.
     pub fn has_ended(&self) -> bool {
-        self.control.outgoing.is_closed() || self.entries.outgoing.is_closed()
+        [&self.control, &self.entries, &self.internal].iter().any(|line| line.outgoing.is_closed())
+    }
+
+    /// Whether an internal request would be sent now.
+    pub(super) fn takes_internal(&self) -> bool {
+        let is_open = matches!(*self.internal.state.borrow(), State::Up(_));
+        is_open && self.is_up() && self.internal.outgoing.capacity() > QUEUE_MAX / 2
     }
 
     /// Whether the node has been heard for at least so long.
@@ -197,7 +207,7 @@ struct Task {
     metrics: Metrics,
     requests: mpsc::Receiver<Outgoing>,
     state: watch::Sender<State>,
-    /// The stream without entries, if this is the one with them. It is up only while that one is.
+    /// The control stream, if this is another one. It is up only while that one is.
     control: Option<watch::Receiver<State>>,
     /// The start of the node that the stream was opened to, as soon as it is known.
     start: Option<u64>,
@@ -418,10 +428,14 @@ fn reason(status: &Status) -> String {
     if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() }
 }
 
-/// About how much a message weighs: its entries, since all else is small.
-fn size(body: &Body) -> usize {
+/// About how much a message weighs: its entries or its request, since all else is small.
+pub(super) fn size(body: &Body) -> usize {
     use everlog_proto::cluster::entry::Payload;
-    let Body::Append(append) = body else { return 0 };
+    let append = match body {
+        Body::Append(append) => append,
+        Body::Internal(bytes) => return bytes.len(),
+        _ => return 0,
+    };
     let weigh = |payload: &Option<Payload>| match payload {
         Some(Payload::Normal(bytes) | Payload::Membership(bytes)) => bytes.len(),
         Some(Payload::Blank(_)) | None => 0,
@@ -447,6 +461,7 @@ fn kind(body: &Body) -> &'static str {
         Body::Vote(_) => "vote",
         Body::Transfer(_) => "transfer",
         Body::Probe(_) => "probe",
+        Body::Internal(_) => "internal",
         Body::AppendReply(_) | Body::VoteReply(_) | Body::TransferReply(_) | Body::Refused(_) => "answer",
     }
 }

@@ -17,7 +17,11 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{CLUSTER_ID, FORWARDED, FROM, Identity, MESSAGE_BYTES_MAX, Peers, TARGET, not_applied, way};
+use super::{
+    CLUSTER_ID, FORWARDED, FROM, INTERNAL_TIMEOUT, Identity, MESSAGE_BYTES_MAX, Peers, TARGET, connection,
+    link, not_applied, way,
+};
+use crate::base::bounds::FRAME_BYTES_FULL;
 
 /// Requests of one stream that are being handled; then the stream is not read further.
 const HANDLING_MAX: usize = 4_096;
@@ -141,9 +145,9 @@ impl proto::peer_server::Peer for PeerService {
         let from = check(&self.peers.inner.identity, request.metadata())?;
         let (answers, outbound) = mpsc::channel(ANSWERS_MAX);
         let connected = self.peers.inner.identity.starts.connect(from);
-        let (requests, inbox) = (request.into_inner(), self.inbox.clone());
+        let (requests, inbox, peers) = (request.into_inner(), self.inbox.clone(), self.peers.clone());
         tokio::spawn(async move {
-            answer_link(from, requests, answers, inbox).await;
+            answer_link(from, requests, answers, inbox, peers).await;
             drop(connected);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
@@ -181,12 +185,19 @@ impl proto::peer_server::Peer for PeerService {
     }
 }
 
+async fn answer_internal(peers: Peers, from: u64, request: Bytes) -> Body {
+    let answer = async { peers.handlers()?.internal.handle(from, request).await };
+    let answer = connection::within(INTERNAL_TIMEOUT, answer).await;
+    answer.map_or_else(|status| Body::Refused(status.message().to_owned()), Body::Internal)
+}
+
 /// Handles one stream: requests are started in their order, and answered as they are done.
 async fn answer_link(
     from: u64,
     mut requests: Streaming<proto::LinkFrame>,
     answers: mpsc::Sender<Result<proto::LinkFrame, Status>>,
     inbox: Arc<dyn Inbox>,
+    peers: Peers,
 ) {
     let mut handling = FuturesUnordered::new();
     loop {
@@ -197,16 +208,20 @@ async fn answer_link(
                     let Some(body) = body else { continue };
                     let answer = match body {
                         Body::Probe(_) => std::future::ready(body).boxed(),
+                        Body::Internal(request) => answer_internal(peers.clone(), from, request).boxed(),
                         body => inbox.handle(from, group, body),
                     };
                     handling.push(async move { proto::RaftMessage { id, group, body: Some(answer.await) } });
                 }
             }
             Some(first) = handling.next(), if !handling.is_empty() => {
+                let mut bytes = first.body.as_ref().map_or(0, link::size);
                 let mut messages = vec![first];
                 while messages.len() < FRAME_MESSAGES_MAX
+                    && bytes < FRAME_BYTES_FULL
                     && let Some(Some(next)) = handling.next().now_or_never()
                 {
+                    bytes += next.body.as_ref().map_or(0, link::size);
                     messages.push(next);
                 }
                 if answers.send(Ok(proto::LinkFrame { messages })).await.is_err() {

@@ -85,6 +85,7 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
         | Body::VoteReply(_)
         | Body::TransferReply(_)
         | Body::Refused(_)
+        | Body::Internal(_)
         | Body::Probe(_) => Err(format!("node {from} sent an answer where a request belongs")),
     }
 }

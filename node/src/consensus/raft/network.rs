@@ -30,7 +30,7 @@ const PIPELINE_DEPTH: usize = 32;
 /// A follower's answer to entries may take so many times what the library allows for a heartbeat: with
 /// the default heartbeat, 1.5 seconds.
 const APPEND_PATIENCE: u32 = 10;
-/// How long a follower may not know that what it has is committed. Nobody waits for that: it serves no reads.
+/// How long a follower may not know that what it has is committed. Nobody waits for that: readers ask the leader.
 const COMMIT_PATIENCE: Duration = Duration::from_millis(25);
 /// Entries that are sent and written more slowly than this do not arrive in time.
 const APPEND_BYTES_PER_SECOND_MIN: usize = 4 << 20;
