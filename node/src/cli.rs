@@ -23,6 +23,7 @@ mod cluster;
 #[cfg(feature = "demo")]
 mod demo;
 pub mod dev;
+mod join;
 mod official;
 mod replay;
 mod server;

@@ -22,7 +22,7 @@ use crate::base::config::Config;
 use crate::base::fitness::{self, Cause, Fitness, Grade};
 use crate::base::metrics::{self, Health, Metrics};
 use crate::consensus::folder::Folder;
-use crate::consensus::peer::{self, Handlers, Identity, Peers};
+use crate::consensus::peer::{self, Handlers, Identity, Peers, Source};
 use crate::consensus::raft::{self, Bootstrap, Group, Groups, Obstacles, Recovery};
 use crate::host::admin::Admin;
 use crate::{base::clock::Clock, host::clocks::compare};
@@ -65,6 +65,8 @@ pub struct Node {
     pub metrics: Metrics,
     pub health: Health,
     pub identity: Identity,
+    pub folder: Arc<Folder>,
+    pub fitness: Fitness,
     pub store: Arc<Store>,
     pub groups: Groups,
     pub peers: Peers,
@@ -151,6 +153,7 @@ pub async fn run(
         folder.shards(),
         config.raft.shards
     );
+    folder.check_usable()?;
     let shares = files::Shares::new(&config, files::raise_limit());
     files::report(&metrics);
     let figures = Figures::new(&metrics);
@@ -173,20 +176,22 @@ pub async fn run(
     folder.count_start(clock.unique_id())?;
     let identity = Identity::new(config.node_id, &folder);
     let peers = Peers::new(identity.clone(), clock.clone(), metrics.clone());
-    for member in config.members() {
-        peers.configure(member.id, &member.peer)?;
+    let others = folder.others(&config);
+    for (node, address) in &others {
+        let is_configured = config.peers.iter().any(|member| member.id == *node);
+        peers.learn(*node, address, if is_configured { Source::Configuration } else { Source::Members })?;
     }
     let (store, groups) = open(&config, &folder, application.machine(&config), &peers, &metrics).await?;
     metrics::store::report(&metrics, store.clone());
     let fitness = Fitness::default();
     fitness.report(&metrics);
     fitness::watch_disk(store.waits(), &fitness)?;
-    if folder.initialized() && config.members().len() > 1 {
+    if folder.initialized() && !others.is_empty() {
         let why = "the clocks of the nodes are not compared yet";
         fitness.set(Cause::Clock, Some((Grade::Undecided, why.to_owned())));
         groups.hold_back();
     }
-    raft::check_memory(&folder, &groups, config.members().len() > 1).await?;
+    raft::check_memory(&folder, &groups, !others.is_empty()).await?;
     let disk_space = DiskSpace::default();
     let node = Node {
         config: config.clone(),
@@ -194,6 +199,8 @@ pub async fn run(
         metrics: metrics.clone(),
         health: health.clone(),
         identity: identity.clone(),
+        folder: folder.clone(),
+        fitness: fitness.clone(),
         store: store.clone(),
         groups: groups.clone(),
         peers: peers.clone(),
@@ -254,14 +261,14 @@ pub async fn run(
     });
     let recovering = raft::recover(Recovery {
         me: config.node_id,
-        members: config.members().iter().map(|member| member.id).collect(),
+        remembered: others.into_keys().collect(),
         folder: folder.clone(),
         groups: groups.clone(),
         peers: peers.clone(),
     });
     let every = Duration::from_millis(config.raft.balance_ms);
     let balancing = async {
-        if !every.is_zero() && config.members().len() > 1 {
+        if !every.is_zero() {
             raft::balance(
                 config.node_id,
                 groups.clone(),
@@ -276,7 +283,7 @@ pub async fn run(
     };
     let every = Duration::from_millis(config.raft.compare_ms);
     let comparing = async {
-        if !every.is_zero() && config.members().len() > 1 {
+        if !every.is_zero() {
             raft::compare_rows(groups.clone(), peers.clone(), every, &metrics).await;
         }
         pending::<()>().await;
@@ -290,6 +297,7 @@ pub async fn run(
         () = stop => None,
         formed = formed_for_ever => formed.err().map(anyhow::Error::from),
         error = recovering => Some(error.into()),
+        removed = raft::removed(&folder, &peers) => removed.err().map(anyhow::Error::from),
         () = balancing => None,
         () = comparing => None,
         () = raft::give_way(groups.clone(), peers.clone(), fitness.clone()) => None,
@@ -304,7 +312,6 @@ pub async fn run(
         () = compare(
             clock.clone(),
             groups.clone(),
-            config.members().len(),
             peers.clone(),
             fitness.clone(),
             &metrics,
@@ -369,7 +376,7 @@ async fn open(
     peers: &Peers,
     metrics: &Metrics,
 ) -> anyhow::Result<(Arc<Store>, Groups)> {
-    let has_others = config.members().len() > 1;
+    let has_others = !folder.others(config).is_empty();
     let mut is_set_aside = false;
     loop {
         let may_lack_end = has_others && folder.recovering().is_some();
@@ -521,6 +528,11 @@ fn watch_readiness(
     });
     let of = groups.clone();
     health.check("recovered", move || of.recovering().borrow().clone().map_or(Ok(()), Err));
+    let (of, me, operator) = (groups.clone(), peers.identity().node_id, fitness.clone());
+    health.check("member", move || {
+        operator.check(Cause::Operator)?;
+        shards_where(&of, "shards in which this node has no vote yet", |group| !group.voters().contains(&me))
+    });
     let clock = fitness.clone();
     health.check("clock", move || clock.check(Cause::Clock));
     let (store, fitness) = (store.clone(), fitness.clone());

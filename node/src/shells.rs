@@ -14,6 +14,7 @@ pub mod everlog;
 pub mod history;
 pub mod list;
 pub mod machine;
+pub mod members;
 pub mod messages;
 pub mod messenger;
 pub mod nexus;

@@ -8,9 +8,7 @@
 //!
 //! Absent on purpose: who leads what, and who is alive. That is Raft's knowledge and goes stale in a log.
 //!
-//! The node asks for namespaces, search attributes, endpoints and task queues so far. Members, slots, settings,
-//! feature levels and the deletion of namespaces are decided and tested here, and wait for a shell that asks for
-//! them.
+//! Slots, settings and feature levels are decided and tested here, and wait for a shell that asks for them.
 
 mod attributes;
 pub mod batches;
@@ -46,7 +44,7 @@ use crate::base::{
 pub use self::{
     describe::Features,
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
-    members::{Member, MemberState, NodeId, NodeInfo},
+    members::{Member, MemberState, NodeId, NodeInfo, refound},
     namespace::{BadBinary, Namespace, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
     slots::{SHARDS_MAX, SlotMap},
     task_queues::{RateSetting, TASK_QUEUES_SET_MAX, TaskQueueId, TaskQueueSettings},
@@ -60,6 +58,8 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 1_000;
 pub const NAMESPACE_INFO_BYTES_MAX: usize = 64 << 10;
 /// Members, including those that were removed: their ids are remembered for ever.
 pub const MEMBERS_MAX: usize = 1_000;
+/// A cluster of more voters would only be slower.
+pub const VOTERS_MAX: usize = 7;
 /// Settings of one namespace or of the whole cluster.
 pub const SETTINGS_MAX: usize = 1_000;
 /// Namespaces, endpoints and settings of all kinds, taken together: every node has them in memory.
@@ -70,7 +70,6 @@ pub const FEATURE_LEVEL: u32 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cluster {
-    /// Empty until the cluster is founded.
     pub id: String,
     /// Grows with every fact: whoever keeps a copy can tell whether it is the latest.
     pub version: u64,
@@ -96,13 +95,17 @@ pub struct Cluster {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
-    /// Founds the cluster, once.
-    Init {
-        shards: u16,
+    /// Lists the nodes that formed the cluster, once.
+    Enroll {
         voters: Vec<NodeInfo>,
     },
-    /// A node makes itself known: new ones become learners, known ones may have moved or been upgraded.
+    /// A node with an empty folder gets an id. It replaces a dead member of the same name or address.
     Join {
+        node: NodeInfo,
+        live: Vec<NodeId>,
+    },
+    /// A member has moved, has another name, or was upgraded.
+    Announce {
         node: NodeInfo,
     },
     /// A learner has caught up.
@@ -112,6 +115,7 @@ pub enum Request {
     /// A node is to be stopped: it keeps its vote and gives its leaderships away.
     Drain {
         node: NodeId,
+        live: Vec<NodeId>,
     },
     /// A drained node is back.
     Resume {
@@ -121,6 +125,10 @@ pub enum Request {
     Remove {
         node: NodeId,
         live: Vec<NodeId>,
+    },
+    /// No group has the leaving node any more.
+    Left {
+        node: NodeId,
     },
     /// Slots `first..=last` belong to `shard` from now on.
     AssignSlots {
@@ -242,14 +250,12 @@ pub enum Reply {
     Namespace(Box<Namespace>),
     TaskQueue(Box<TaskQueueSettings>),
     Endpoint(Box<Endpoint>),
+    Joined(NodeId),
 }
 
 /// Decides a request. The same request may come twice after a lost answer: where it asks for a state, the
 /// second time changes nothing.
 pub fn decide(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Fact>, Reply), Reject> {
-    if !cluster.is_founded() && !matches!(request, Request::Init { .. }) {
-        return Err(Reject::FailedPrecondition("the cluster is not initialised yet".into()));
-    }
     let (facts, reply) = decide_alone(cluster, request, stamp)?;
     let mut after = cluster.clone();
     facts.iter().for_each(|fact| evolve(&mut after, fact));
@@ -265,11 +271,19 @@ pub fn decide(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Ve
 /// Decides a request, however large the state has become.
 fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Fact>, Reply), Reject> {
     match request {
-        Request::Init { shards, voters } => members::init(cluster, *shards, voters, stamp),
-        Request::Join { node } => members::join(cluster, node, stamp),
-        Request::Promote { node } => members::promote(cluster, *node),
-        Request::Drain { node } => members::drain(cluster, *node),
-        Request::Resume { node } => members::resume(cluster, *node),
+        Request::Enroll { voters } => members::enroll(cluster, voters, stamp),
+        Request::Join { node, live } => members::join(cluster, node, live, stamp),
+        Request::Announce { node } => members::announce(cluster, node),
+        Request::Promote { node } => {
+            members::advance(cluster, *node, MemberState::Learner, MemberState::Voter)
+        }
+        Request::Drain { node, live } => members::drain(cluster, *node, live),
+        Request::Resume { node } => {
+            members::advance(cluster, *node, MemberState::Draining, MemberState::Voter)
+        }
+        Request::Left { node } => {
+            members::advance(cluster, *node, MemberState::Leaving, MemberState::Removed)
+        }
         Request::Remove { node, live } => members::remove(cluster, *node, live),
         Request::AssignSlots { first, last, shard } => slots::assign(*first, *last, *shard),
         Request::RaiseFeatureLevel { level } => members::raise_feature_level(cluster, *level),
@@ -346,10 +360,6 @@ impl Cluster {
         evolve(&mut cluster, &Fact::Founded { cluster_id, feature_level: FEATURE_LEVEL, shards });
         evolve(&mut cluster, &Fact::Namespace(Namespace::system(Time(0))));
         cluster
-    }
-
-    pub fn is_founded(&self) -> bool {
-        !self.id.is_empty()
     }
 
     /// The namespace of this name. A deleted one is found under the name it was given then.

@@ -9,6 +9,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use everlog_engine::cluster::VOTERS_MAX;
 use everlog_raft_store::Options;
 use serde::{Deserialize, Serialize};
 
@@ -22,14 +23,16 @@ pub use load::{ENVIRONMENT_PREFIX, Error, load};
 pub const SHARDS_MAX: u64 = 64;
 /// The log is cut by whole segments: one is written to, one is made ahead, and followers need some of the past.
 const LOG_SEGMENTS_MIN: u64 = 4;
-/// A cluster of more voters would only be slower.
-pub const VOTERS_MAX: usize = 7;
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
     /// This node's number, unique in the cluster for ever. Never 0.
     pub node_id: u64,
+    /// The operator's name for this node. Empty means the address that its peers call.
+    pub name: String,
+    /// Peer addresses of a running cluster. A node with an empty folder joins it, and gets its number there.
+    pub join: Vec<String>,
     /// Where everything durable is kept. It belongs to one node of one cluster.
     pub data_dir: PathBuf,
     /// Form the cluster as soon as all configured peers, which must be so many, are reachable. It happens
@@ -190,6 +193,8 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             node_id: 1,
+            name: String::new(),
+            join: Vec::new(),
             data_dir: PathBuf::from("everlog-data"),
             bootstrap_expect: 0,
             insecure: false,
@@ -319,6 +324,13 @@ impl Config {
             "bootstrap_expect",
             "must be 0, or the number of peers (1 without peers)",
         )?;
+        require(self.name.len() <= 253, "name", "must not have more than 253 bytes")?;
+        require(
+            self.join.is_empty()
+                || !self.me().peer.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified()),
+            "peer.advertise",
+            "must say where the other nodes reach this one",
+        )?;
         require(self.peer.tls.is_none(), "peer.tls", "is not supported yet")?;
         require(
             self.insecure || self.peer.listen.ip().is_loopback(),
@@ -362,6 +374,13 @@ impl Config {
             peer: advertised(&self.peer.advertise, self.peer.listen),
             api: advertised(&self.api.advertise, self.api.listen),
         })
+    }
+
+    /// The same for a node whose number and shards come from the cluster that it has joined.
+    pub fn joined(mut self, node_id: u64, shards: u64) -> Config {
+        let me = self.me();
+        (self.peer.advertise, self.api.advertise, self.raft.shards) = (me.peer, me.api, shards);
+        Config { node_id, bootstrap_expect: 0, peers: Vec::new(), ..self }
     }
 
     /// The whole configuration as a file that would give the same.

@@ -42,6 +42,8 @@ pub enum Grade {
 pub enum Cause {
     Clock,
     Disk,
+    /// It is drained, or leaves the cluster.
+    Operator,
 }
 
 impl Cause {
@@ -49,6 +51,7 @@ impl Cause {
         match self {
             Cause::Clock => "clock",
             Cause::Disk => "disk",
+            Cause::Operator => "operator",
         }
     }
 }
@@ -88,7 +91,7 @@ impl Fitness {
         metrics.register(|registry| registry.register("everlog_unfit_to_lead", help, unfit.clone()));
         let fitness = self.clone();
         metrics.on_scrape(move || {
-            for cause in [Cause::Clock, Cause::Disk] {
+            for cause in [Cause::Clock, Cause::Disk, Cause::Operator] {
                 let label = KindLabel { kind: cause.name() };
                 unfit.get_or_create(&label).set(i64::from(fitness.check(cause).is_err()));
             }

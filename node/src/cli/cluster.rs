@@ -4,19 +4,25 @@
 //! account. A node that doesn't answer is shown as such and makes the exit code non-zero.
 
 mod apart;
+mod members;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use everlog_proto::cluster as proto;
 use serde_json::json;
 
 use super::server::runtime;
+use crate::api::status::of_reject;
 use crate::consensus::peer;
+use crate::shells::messages::{NodeMessage, NodeReply};
 
 /// How long a node that was just started may take until it listens.
 const START_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a node may take to answer a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const START_LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
@@ -37,8 +43,14 @@ enum Command {
     Init,
     /// Show all nodes and the leader of each shard.
     Status,
-    /// Show the members and their addresses.
+    /// Show the members, their addresses and states. A node is added by `everlog server --join`.
     Members,
+    /// Take a node out of the cluster for ever. If it runs, it stops.
+    Remove(members::Target),
+    /// Move all leaderships away from a node, so that it may be stopped.
+    Drain(members::Target),
+    /// Let a drained node lead again.
+    Resume(members::Target),
     /// Move the leadership of a shard.
     TransferLeader {
         #[arg(long)]
@@ -65,7 +77,10 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
         match options.command {
             Command::Init => init(&options.peer).await,
             Command::Status => status(&options.peer, options.json).await,
-            Command::Members => members(&options.peer, options.json).await,
+            Command::Members => members::list(&options.peer, options.json).await,
+            Command::Remove(target) => members::remove(&options.peer, &target).await,
+            Command::Drain(target) => members::drain(&options.peer, &target).await,
+            Command::Resume(target) => members::resume(&options.peer, &target).await,
             Command::TransferLeader { shard, to } => transfer(&options.peer, shard, to).await,
             Command::Hashes => hashes(&options.peer, options.json).await,
             Command::Apart(asked) => apart::run(&options.peer, options.json, asked).await,
@@ -104,7 +119,16 @@ async fn status(address: &str, as_json: bool) -> anyhow::Result<()> {
 }
 
 fn print_nodes(answers: &[Answer]) {
-    say!("{:<5} {:<22} {:<22} {:>7} {:>9} {:>6}  state", "NODE", "PEER", "API", "PID", "UPTIME", "LEADS");
+    say!(
+        "{:<5} {:<22} {:<22} {:>7} {:>9} {:>6}  {:<8} state",
+        "NODE",
+        "PEER",
+        "API",
+        "PID",
+        "UPTIME",
+        "LEADS",
+        "VERSION"
+    );
     for Answer { node, address, status } in answers {
         match status {
             Ok(status) => {
@@ -115,10 +139,11 @@ fn print_nodes(answers: &[Answer]) {
                     (false, false) => "not ready".to_owned(),
                 };
                 say!(
-                    "{node:<5} {address:<22} {:<22} {:>7} {:>8}s {leads:>6}  {state}",
+                    "{node:<5} {address:<22} {:<22} {:>7} {:>8}s {leads:>6}  {:<8} {state}",
                     status.api_address,
                     status.process_id,
-                    status.uptime_seconds
+                    status.uptime_seconds,
+                    status.version
                 );
             }
             Err(why) => {
@@ -199,28 +224,6 @@ fn node_json(answer: &Answer) -> serde_json::Value {
         "api": status.api_address, "peer": status.peer_address, "pid": status.process_id,
         "uptime_seconds": status.uptime_seconds, "shards": shards,
     })
-}
-
-async fn members(address: &str, as_json: bool) -> anyhow::Result<()> {
-    let status = ask(address).await?;
-    if as_json {
-        let members: Vec<_> = status
-            .members
-            .iter()
-            .map(|member| json!({ "node": member.node_id, "peer": member.peer_address, "api": member.api_address }))
-            .collect();
-        say!(
-            "{}",
-            serde_json::to_string_pretty(&json!({ "cluster": status.cluster_id, "members": members }))?
-        );
-        return Ok(());
-    }
-    say!("cluster {}", status.cluster_id);
-    say!("{:<5} {:<22} API", "NODE", "PEER");
-    for member in status.members {
-        say!("{:<5} {:<22} {}", member.node_id, member.peer_address, member.api_address);
-    }
-    Ok(())
 }
 
 async fn transfer(address: &str, shard: u64, to: Option<u64>) -> anyhow::Result<()> {
@@ -313,7 +316,20 @@ async fn ask_all(address: &str) -> anyhow::Result<Vec<Answer>> {
     Ok(futures::future::join_all(answers).await)
 }
 
-async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
+/// Sends a request to the shells of a node. A refusal is an error.
+pub(super) async fn request(address: &str, message: NodeMessage) -> anyhow::Result<NodeReply> {
+    let mut client = connect(address).await?;
+    let asked = client.ask(proto::InternalMessage { payload: message.encode() });
+    let reply = tokio::time::timeout(REQUEST_TIMEOUT, asked).await.context("the node does not answer")?;
+    match NodeReply::decode(&reply.map_err(plain)?.into_inner().payload)
+        .context("the node is of another release")?
+    {
+        NodeReply::Reject(reject) => Err(plain(of_reject(reject))),
+        reply => Ok(reply),
+    }
+}
+
+pub(super) async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
     let mut client = connect(address).await?;
     let answer = tokio::time::timeout(peer::STATUS_TIMEOUT * 2, client.status(proto::StatusRequest {})).await;
     let answer = answer.map_err(|_| anyhow::anyhow!("{address} does not answer"))?;

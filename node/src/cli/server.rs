@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Layers, start_log};
+use super::{Layers, join, start_log};
 use crate::base::config::Config;
 use crate::host;
 use crate::shells::everlog::Everlog;
@@ -14,7 +14,23 @@ use crate::shells::everlog::Everlog;
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
+    node: NodeOptions,
+    /// Stop when the standard input ends, so that no node outlives whoever started it.
+    #[arg(long, hide = true)]
+    stop_on_stdin_end: bool,
+}
+
+/// The configuration of a node, as a command line gives it.
+#[derive(Debug, Args)]
+pub(crate) struct NodeOptions {
+    #[command(flatten)]
     layers: Layers,
+    /// With an empty folder, join the cluster that has a node at this peer address; may be repeated.
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    join: Vec<String>,
+    /// Your name for this node. A node that joins replaces a dead one of its name.
+    #[arg(long)]
+    name: Option<String>,
     /// This node's number.
     #[arg(long)]
     node_id: Option<u64>,
@@ -30,21 +46,26 @@ pub(crate) struct Options {
     /// How much to log: a level, or directives.
     #[arg(long)]
     log_level: Option<String>,
-    /// Stop when the standard input ends, so that no node outlives whoever started it.
-    #[arg(long, hide = true)]
-    stop_on_stdin_end: bool,
+}
+
+impl NodeOptions {
+    pub(super) fn load(self) -> anyhow::Result<Config> {
+        let mut flags = Vec::new();
+        let mut flag =
+            |key: &str, value: Option<String>| flags.extend(value.map(|value| format!("{key}={value}")));
+        flag("node_id", self.node_id.map(|id| id.to_string()));
+        flag("data_dir", self.data_dir.map(|path| quoted(&path.to_string_lossy())));
+        flag("bootstrap_expect", self.bootstrap_expect.map(|count| count.to_string()));
+        flag("insecure", self.insecure.then(|| "true".to_owned()));
+        flag("log.level", self.log_level.map(|level| quoted(&level)));
+        flag("name", self.name.map(|name| quoted(&name)));
+        flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join).to_string()));
+        Ok(self.layers.load(&flags)?)
+    }
 }
 
 pub(super) fn run(options: Options) -> anyhow::Result<()> {
-    let mut flags = Vec::new();
-    let mut flag =
-        |key: &str, value: Option<String>| flags.extend(value.map(|value| format!("{key}={value}")));
-    flag("node_id", options.node_id.map(|id| id.to_string()));
-    flag("data_dir", options.data_dir.map(|path| quoted(&path.to_string_lossy())));
-    flag("bootstrap_expect", options.bootstrap_expect.map(|count| count.to_string()));
-    flag("insecure", options.insecure.then(|| "true".to_owned()));
-    flag("log.level", options.log_level.map(|level| quoted(&level)));
-    let config = options.layers.load(&flags)?;
+    let config = options.node.load()?;
     start_log(&config.log)?;
     let stop_on_stdin_end = options.stop_on_stdin_end;
     let runtime = runtime()?;
@@ -55,7 +76,13 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
                 () = stdin_ended(), if stop_on_stdin_end => {}
             }
         };
-        run_node(config, Everlog::default(), stop).await
+        let mut stop = std::pin::pin!(stop);
+        tokio::select! {
+            biased;
+            joined = join::join(&config) => joined?,
+            () = &mut stop => return Ok(()),
+        }
+        run_node(join::numbered(config)?, Everlog::default(), stop).await
     });
     // What still waits for a disk that hangs is not waited for.
     runtime.shutdown_background();

@@ -6,7 +6,7 @@
 //! does not fit, the node is recovering, and that is on disk before anything else happens: see
 //! [`crate::consensus::raft::recover`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -16,6 +16,7 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::config::Config;
 use crate::consensus::peer::Start;
 
 /// Who the folder belongs to.
@@ -24,7 +25,7 @@ const IDENTITY_FILE: &str = "identity.json";
 const LOCK_FILE: &str = "node.lock";
 /// The form of all that is in the folder. It changes with that of any entry, row or file, since a node would otherwise
 /// take what an earlier build wrote for damage.
-const FORM: u32 = 4;
+const FORM: u32 = 5;
 /// Everything that the store keeps: what is set aside when it is damaged.
 const STORE_FOLDERS: [&str; 3] = ["log", "sorted", "tables"];
 
@@ -51,9 +52,18 @@ pub enum Error {
     OtherNode { path: PathBuf, owner: u64, me: u64 },
     #[error("the data folder {path} belongs to cluster {owner}, and not to cluster {other}")]
     OtherCluster { path: PathBuf, owner: String, other: String },
+    #[error(
+        "node {node} was removed from its cluster. To come back, empty {path} and start with `--join ADDRESS`"
+    )]
+    Removed { path: PathBuf, node: u64 },
+    #[error(
+        "a command was interrupted in the data folder {0}. Repeat `cluster recover`, or empty the folder and repeat \
+         `restore`"
+    )]
+    Unfinished(PathBuf),
 }
 
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Identity {
     version: u32,
@@ -71,12 +81,32 @@ struct Identity {
     start: Start,
     #[serde(default)]
     other_starts: BTreeMap<u64, Start>,
+    /// The number and the shards come from the cluster, and not from the configuration.
+    joined: bool,
+    /// The peer addresses of the other voters, for the day on which the log cannot be read.
+    others: BTreeMap<u64, String>,
+    /// Nodes that have left for ever, whatever the configuration says.
+    removed: BTreeSet<u64>,
+    /// The folder is being made the first one of a new cluster. No node may run on it meanwhile.
+    refounding: bool,
 }
 
 /// What is asked of an identity file before anything else.
 #[derive(Deserialize)]
 struct Form {
     version: u32,
+}
+
+/// How a folder came to its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// It belongs to none.
+    None,
+    Configured,
+    Joined {
+        node_id: u64,
+        shards: u64,
+    },
 }
 
 /// A folder that this process has to itself.
@@ -105,17 +135,7 @@ impl Folder {
             Err(TryLockError::Error(source)) => return Err(io(source)),
         }
         let place = Some(place(&lock).map_err(io)?);
-        let fresh = Identity {
-            version: FORM,
-            node_id: me,
-            cluster_id: None,
-            initialized: false,
-            shards,
-            place: None,
-            recovering: None,
-            start: Start::default(),
-            other_starts: BTreeMap::new(),
-        };
+        let fresh = Identity { version: FORM, node_id: me, shards, ..Identity::default() };
         let mut identity = match read(path)? {
             Some(identity) => identity,
             None if path.join(STORE_FOLDERS[0]).exists() => {
@@ -137,6 +157,66 @@ impl Folder {
             write(path, &identity)?;
         }
         Ok(Self { path: path.to_owned(), identity: Mutex::new(identity), _lock: lock })
+    }
+
+    /// Looks at a folder without taking it.
+    pub fn origin(path: &Path) -> Result<Origin, Error> {
+        Ok(match read(path)? {
+            Some(Identity { joined: true, node_id, shards, .. }) => Origin::Joined { node_id, shards },
+            Some(it) if it.cluster_id.is_some() || it.initialized || it.refounding => Origin::Configured,
+            _ => Origin::None,
+        })
+    }
+
+    /// Makes the folder that of a node which a cluster has just admitted.
+    pub fn join(
+        &self,
+        cluster_id: &str,
+        node_id: u64,
+        shards: u64,
+        others: BTreeMap<u64, String>,
+    ) -> Result<(), Error> {
+        let cluster_id = Some(cluster_id.to_owned());
+        self.change(|it| *it = Identity { cluster_id, node_id, shards, others, joined: true, ..it.clone() })
+    }
+
+    /// The other voters and their peer addresses: those that the folder remembers, and the configured ones.
+    pub fn others(&self, config: &Config) -> BTreeMap<u64, String> {
+        let identity = self.identity();
+        let mut others = identity.others.clone();
+        others.extend(config.peers.iter().map(|member| (member.id, member.peer.clone())));
+        others.retain(|node, _| *node != identity.node_id && !identity.removed.contains(node));
+        others
+    }
+
+    /// The nodes that have left for ever.
+    pub fn removed(&self) -> BTreeSet<u64> {
+        self.identity().removed.clone()
+    }
+
+    /// Adds to the knowledge of the members. News that is out of date takes nothing away.
+    pub fn remember_members(
+        &self,
+        voters: BTreeMap<u64, String>,
+        removed: BTreeSet<u64>,
+    ) -> Result<(), Error> {
+        self.change(|it| {
+            it.others.extend(voters);
+            it.removed.extend(removed);
+            it.others.retain(|node, _| *node != it.node_id && !it.removed.contains(node));
+            it.other_starts.retain(|node, _| !it.removed.contains(node));
+        })
+    }
+
+    /// Whether a node may run on this folder.
+    pub fn check_usable(&self) -> Result<(), Error> {
+        match &*self.identity() {
+            it if it.refounding => Err(Error::Unfinished(self.path.clone())),
+            it if it.removed.contains(&it.node_id) => {
+                Err(Error::Removed { path: self.path.clone(), node: it.node_id })
+            }
+            _ => Ok(()),
+        }
     }
 
     pub fn path(&self) -> &Path {
@@ -382,7 +462,7 @@ mod tests {
     /// A change of it, or of anything else that is stored, is a new form of the folder.
     #[test]
     fn an_identity_is_what_it_was() {
-        const GOLDEN: &str = include_str!("../../golden/identity-4.json");
+        const GOLDEN: &str = include_str!("../../golden/identity-5.json");
         let start = |number, token: &str, before: &str| Start {
             number,
             token: token.to_owned(),
@@ -398,6 +478,10 @@ mod tests {
             recovering: Some("reason".to_owned()),
             start: start(5, "this", "last"),
             other_starts: [(1, start(7, "other", "before"))].into(),
+            joined: true,
+            others: [(1, "host:7333".to_owned())].into(),
+            removed: [3].into(),
+            refounding: false,
         };
         assert_eq!(serde_json::to_string_pretty(&identity).expect("it encodes"), GOLDEN.trim_end());
         assert_eq!(serde_json::from_str::<Identity>(GOLDEN).expect("it decodes"), identity);

@@ -9,7 +9,7 @@
 //! What is deliberately absent: retries. A caller knows what may be repeated; this module only says
 //! honestly what happened.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -153,6 +153,8 @@ struct Inner {
     table: Mutex<BTreeMap<u64, Arc<Peer>>>,
     handlers: RwLock<Option<Handlers>>,
     is_cut_off: watch::Sender<bool>,
+    /// The nodes that count for a majority. Empty means all.
+    voters: Mutex<BTreeSet<u64>>,
 }
 
 /// Who answers what other nodes send.
@@ -173,11 +175,22 @@ impl Drop for Installed {
     }
 }
 
+/// Where an address comes from. Later ones count more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    /// A Raft group, or another node: it may be old.
+    Hearsay,
+    /// The cluster's list of members, to which a node reports that it has moved.
+    Members,
+    /// This node's configuration: the way to a node may depend on where it begins.
+    Configuration,
+}
+
 /// The connection to one node.
+#[derive(Clone)]
 struct Peer {
     address: String,
-    /// An operator said so, here.
-    is_configured: bool,
+    source: Source,
     channel: tonic::transport::Channel,
     link: Link,
 }
@@ -205,6 +218,7 @@ impl Peers {
             table: Mutex::default(),
             handlers: RwLock::default(),
             is_cut_off: watch::Sender::default(),
+            voters: Mutex::default(),
         });
         tokio::spawn(Self::watch_majority(Arc::downgrade(&inner)));
         Self { inner }
@@ -214,26 +228,29 @@ impl Peers {
         &self.inner.identity
     }
 
-    /// Makes a node known under the address that this node's configuration says. Nothing is sent before it
-    /// is needed.
-    pub fn configure(&self, node: u64, address: &str) -> Result<(), Error> {
-        self.add(node, address, true)
+    /// Drops the connection to a node that has left.
+    pub fn forget(&self, node: u64) {
+        self.table().remove(&node);
     }
 
-    /// Makes a node known under the address that the groups have for it, unless the configuration says
-    /// otherwise: it may be newer, and how a node is reached may depend on from where.
-    pub fn learn(&self, node: u64, address: &str) -> Result<(), Error> {
-        self.add(node, address, false)
+    /// Settles which nodes count for a majority.
+    pub fn set_voters(&self, voters: BTreeSet<u64>) {
+        *self.inner.voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
     }
 
-    fn add(&self, node: u64, address: &str, is_configured: bool) -> Result<(), Error> {
+    /// Makes a node known, unless a better source has given its address.
+    pub fn learn(&self, node: u64, address: &str, source: Source) -> Result<(), Error> {
         if node == self.inner.identity.node_id {
             return Ok(());
         }
         let mut table = self.table();
-        let stays = |peer: &Arc<Peer>| peer.address == address || (peer.is_configured && !is_configured);
-        if table.get(&node).is_some_and(stays) {
-            return Ok(());
+        if let Some(peer) = table.get_mut(&node) {
+            if peer.source < source && peer.address == address {
+                Arc::make_mut(peer).source = source;
+            }
+            if peer.address == address || peer.source > source || source == Source::Hearsay {
+                return Ok(());
+            }
         }
         let channel = endpoint(address)?.connect_lazy();
         let link = Link::start(
@@ -243,7 +260,7 @@ impl Peers {
             self.inner.clock.clone(),
             self.inner.metrics.clone(),
         );
-        table.insert(node, Arc::new(Peer { address: address.to_owned(), is_configured, channel, link }));
+        table.insert(node, Arc::new(Peer { address: address.to_owned(), source, channel, link }));
         Ok(())
     }
 
@@ -390,6 +407,14 @@ impl Peers {
             )));
         }
         Ok(reply)
+    }
+
+    /// The accounts of all other nodes of this cluster that answer.
+    pub async fn statuses(&self) -> BTreeMap<u64, proto::StatusReply> {
+        let asked = self.known().into_iter().map(|(node, _)| self.status(node));
+        let answers = futures::future::join_all(asked).await.into_iter().flatten();
+        let ours = answers.filter(|status| self.identity().cluster_id() == Some(&status.cluster_id));
+        ours.map(|status| (status.node_id, status)).collect()
     }
 
     /// Gives a node without a cluster its cluster id.

@@ -10,7 +10,7 @@
 //! seen everything its predecessors committed. And reads are confirmed by a quorum each time, never by
 //! a lease, since a lease trusts clocks and a process can be stopped for ten seconds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,6 +28,7 @@ mod compare;
 mod give_way;
 mod group;
 mod inbox;
+mod membership;
 mod network;
 mod pipeline;
 mod propose;
@@ -41,6 +42,7 @@ pub use bootstrap::{Bootstrap, Obstacles, bootstrap, check_memory};
 pub use compare::compare_rows;
 pub use give_way::give_way;
 pub use group::{Group, Leadership, ReadError, TransferError};
+pub use membership::{Membership, Step, Wanted, removed};
 pub use propose::{Applied, Proposal, ProposeError};
 pub use recovery::{Recovery, recover};
 
@@ -176,6 +178,11 @@ impl Groups {
         self.iter().flat_map(|group| group.members()).collect()
     }
 
+    /// The nodes that vote in any group.
+    pub fn voters(&self) -> BTreeSet<u64> {
+        self.iter().flat_map(Group::voters).collect()
+    }
+
     /// Stops all groups. Proposals that are in flight end with an unknown outcome.
     pub async fn shutdown(&self) {
         self.closed.store(true, Ordering::Relaxed);
@@ -187,6 +194,8 @@ impl Groups {
         let groups = self.clone();
         let figures = metrics.raft.clone();
         metrics.on_scrape(move || {
+            // Leaders change, and members leave.
+            figures.peer_lag.clear();
             for group in groups.iter() {
                 let status = group.status();
                 let label = ShardLabel { shard: status.group };

@@ -64,6 +64,9 @@ impl proto::admin_server::Admin for Admin {
                 members.insert(id, proto::MemberStatus { node_id: id, peer_address: peer, api_address: api });
             }
         }
+        for (node, address) in self.peers.known() {
+            members.entry(node).and_modify(|member| member.peer_address = address);
+        }
         Ok(Response::new(proto::StatusReply {
             node_id: self.me.id,
             cluster_id: self.identity.cluster_id().unwrap_or_default().to_owned(),
@@ -80,6 +83,7 @@ impl proto::admin_server::Admin for Admin {
             ready,
             not_ready,
             recovering: self.folder.recovering().is_some(),
+            removed: self.folder.removed().into_iter().collect(),
             reaches: self.peers.reached(),
             short_of_room: self.disk_space.is_short_here(),
             misses: if self.folder.initialized() {

@@ -55,15 +55,8 @@ struct Of {
     peer: u64,
 }
 
-/// Compares the clocks for ever. The cluster has `configured` members, as long as the groups know of none.
-pub async fn compare(
-    clock: Clock,
-    groups: Groups,
-    configured: usize,
-    peers: Peers,
-    fitness: Fitness,
-    metrics: &Metrics,
-) {
+/// Compares the clocks for ever.
+pub async fn compare(clock: Clock, groups: Groups, peers: Peers, fitness: Fitness, metrics: &Metrics) {
     let offsets = Family::<Of, Gauge<f64, AtomicU64>>::default();
     let help = "Seconds by which a peer's clock is ahead of this node's";
     metrics.register(|registry| registry.register("clock_offset_seconds", help, offsets.clone()));
@@ -71,22 +64,26 @@ pub async fn compare(
     let mut heard = BTreeMap::<u64, Heard>::new();
     let mut steering = Steering::new();
     loop {
-        let members = groups.members();
-        let others = members.keys().copied().filter(|node| *node != me);
+        let mut members = groups.voters();
+        let others = members.iter().copied().filter(|node| *node != me);
         let asked = others.map(|node| ask(&clock, &peers, node));
         for (node, now) in futures::future::join_all(asked).await.into_iter().flatten() {
             heard.entry(node).and_modify(|before| *before = before.or_later(now)).or_insert(now);
         }
-        heard.retain(|node, heard| members.contains_key(node) && heard.at.elapsed() < FORGOTTEN_AFTER);
+        heard.retain(|node, heard| members.contains(node) && heard.at.elapsed() < FORGOTTEN_AFTER);
         let ours = clock.machine_at_origin();
         let reading = |heard: &Heard| Reading { ahead: heard.at_origin - ours, error: heard.error };
+        offsets.clear();
         for (peer, heard) in &heard {
             offsets.get_or_create(&Of { peer: *peer }).set(reading(heard).ahead as f64 / 1e9);
         }
         let others: Vec<Reading> = heard.values().map(reading).collect();
         // A member with an empty folder is not alone, and must not settle on its own clock.
-        let members = if members.is_empty() { configured.max(1) } else { members.len() };
-        steering.look(&clock, ours, &others, members, &fitness);
+        if members.is_empty() {
+            members.extend(peers.known().into_iter().map(|(node, _)| node));
+        }
+        members.insert(me);
+        steering.look(&clock, ours, &others, members.len(), &fitness);
         tokio::time::sleep(if steering.is_settled { LOOK_EVERY } else { FIRST_LOOK_EVERY }).await;
     }
 }

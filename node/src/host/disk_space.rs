@@ -103,7 +103,7 @@ pub async fn watch(
             Ok(Err(error)) => tracing::warn!(%error, "the room on the disk is unknown"),
             Err(error) => tracing::warn!(%error, "the room on the disk was not looked at"),
         }
-        let members = groups.members().len().max(1);
+        let members = groups.voters().len().max(1);
         let short = usize::from(disk_space.is_short_here()) + short_elsewhere(&groups, &peers).await;
         let is_short = members - short.min(members) <= members / 2;
         if disk_space.inner.is_short.swap(is_short, Ordering::Relaxed) != is_short {
@@ -120,7 +120,7 @@ pub async fn watch(
 /// How many of the other nodes say that their disks are nearly full. Who does not answer needs no room.
 async fn short_elsewhere(groups: &Groups, peers: &Peers) -> usize {
     let me = peers.identity().node_id;
-    let others = groups.members().into_keys().filter(|node| *node != me);
+    let others = groups.voters().into_iter().filter(|node| *node != me);
     let asked =
         others.map(|node| async move { peers.status(node).await.is_ok_and(|status| status.short_of_room) });
     futures::future::join_all(asked).await.into_iter().filter(|is_short| *is_short).count()

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The shard that keeps the cluster.
-const CLUSTER_SHARD: u16 = 0;
+pub const CLUSTER_SHARD: u16 = 0;
 const DEFAULT_RETENTION_HOURS: i64 = 24;
 /// How long a change, or the wait for those before it, may take. What was proposed by then may still be committed.
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(8);

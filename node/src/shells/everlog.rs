@@ -23,6 +23,7 @@ use crate::{
         cluster::{self, Founding},
         deployments,
         machine::{ClusterView, StateMachine},
+        members,
         messages::{self, NodeMessage, NodeReply},
         messenger::Messenger,
         queue,
@@ -127,6 +128,7 @@ impl Application for Everlog {
                 "what watches deployments drain",
                 tokio::spawn(deployments::watch_drainage(router.clone(), dynamic.drainage())),
             ),
+            ("what follows the list of members", tokio::spawn(members::follow(router.clone(), node.clone()))),
             ("what carries out batches", tokio::spawn(batches::carry_out(router.clone()))),
             (
                 "what empties deleted namespaces",

@@ -38,7 +38,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     api::backend::{HistoryRead, NexusAnswered, QueueSeen},
-    shells::{apart, batches::Leftover, list::ListQuery, nexus::NexusDispatch, workers::WorkersAsked},
+    shells::{
+        apart, batches::Leftover, list::ListQuery, members, nexus::NexusDispatch, workers::WorkersAsked,
+    },
 };
 
 mod delivery;
@@ -148,6 +150,8 @@ pub enum NodeMessage {
         key: DeploymentKey,
         revision: i64,
     },
+    /// A request about the members, for any node.
+    Members(members::Asked),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -172,6 +176,7 @@ pub enum NodeReply {
     QueueSeen(QueueSeen),
     Apart(Vec<apart::Shown>),
     History(Vec<Bytes>),
+    Members(Vec<cluster::Member>),
 }
 
 /// A task on its way to a worker.

@@ -173,6 +173,11 @@ impl Router {
         }
     }
 
+    /// Whether this node leads the shard, and may decide.
+    pub fn leads(&self, shard: u16) -> bool {
+        self.inner.groups.get(u64::from(shard)).is_ok_and(|group| group.leadership().borrow().is_me)
+    }
+
     pub fn locate(&self, namespace_id: &str, key: &str) -> Place {
         self.place(self.shard_of(namespace_id, key))
     }

@@ -130,8 +130,32 @@ impl Cluster {
         self.ensure_namespace().await
     }
 
+    /// Adds a machine whose node joins the running ones when it is started. Returns its place among the nodes.
+    pub fn add_machine(&mut self, settings: &[&str]) -> Result<usize> {
+        let id = self.nodes.len() + 1;
+        let folder = self.folder.as_ref().context("no folder")?.path().join(format!("node-{id}"));
+        self.nodes.push(Node::new(id, &addresses()?[0], &binary()?, folder, &[], settings)?);
+        self.let_join(id);
+        Ok(id)
+    }
+
+    /// From its next start on, a node with an empty folder joins the nodes that run now.
+    pub fn let_join(&mut self, id: usize) {
+        let join = self.running().map(|node| format!("--join={}", node.addresses.peer)).collect();
+        self.node(id).arguments = join;
+    }
+
+    pub fn running(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| node.is_running())
+    }
+
+    /// The nodes that have not left the cluster.
+    pub fn members(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| !node.has_left)
+    }
+
     pub fn api(&self) -> Result<Api> {
-        Api::new(&self.nodes.iter().map(|node| node.addresses.api.clone()).collect::<Vec<_>>())
+        Api::new(&self.members().map(|node| node.addresses.api.clone()).collect::<Vec<_>>())
     }
 
     pub fn node(&mut self, id: usize) -> &mut Node {
@@ -141,7 +165,7 @@ impl Cluster {
     /// Until every node says that it serves.
     pub async fn wait_ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + READY_LIMIT;
-        for index in 0..self.nodes.len() {
+        for index in self.members().map(|node| node.id - 1).collect::<Vec<_>>() {
             loop {
                 if let Some(status) = self.nodes[index].exited()? {
                     bail!(

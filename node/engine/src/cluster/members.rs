@@ -1,18 +1,27 @@
 //! The nodes of the cluster and how they come and go.
 //!
-//! A node joins as a learner, is promoted once it has caught up, and leaves by being removed. Its id is
-//! never used again: a node that lost its disk must not vote as if it still knew what it once promised.
+//! This is the list that every Raft group follows. A node joins as a learner, and is a voter once it votes in all
+//! groups. It is leaving until no group has it any more. Its id is never used again: a node that lost its disk must not
+//! vote as if it still knew what it once promised.
+//!
+//! `live` are the nodes that answered when the request was made.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, FEATURE_LEVEL, Fact, MEMBERS_MAX, Namespace, Reply, SHARDS_MAX};
+use super::{Cluster, FEATURE_LEVEL, Fact, MEMBERS_MAX, Reply, VOTERS_MAX};
 use crate::base::{reject::Reject, stamp::Stamp, time::Time};
 
 pub type NodeId = u64;
+type Decided = Result<(Vec<Fact>, Reply), Reject>;
+
+/// Of a name or an address.
+const TEXT_BYTES_MAX: usize = 300;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     pub id: NodeId,
+    /// The operator's name for it. A node that joins under this name takes its place.
+    pub name: String,
     /// Where other nodes reach it.
     pub peer_address: String,
     /// Where clients and workers reach it.
@@ -37,9 +46,15 @@ pub enum MemberState {
     Draining,
     /// Gone for ever; the id stays taken.
     Removed,
+    /// The groups are letting go of it.
+    Leaving,
 }
 
 impl Member {
+    pub fn stays(&self) -> bool {
+        !matches!(self.state, MemberState::Leaving | MemberState::Removed)
+    }
+
     pub fn votes(&self) -> bool {
         matches!(self.state, MemberState::Voter | MemberState::Draining)
     }
@@ -60,116 +75,111 @@ impl Cluster {
     }
 }
 
-pub(super) fn init(
-    cluster: &Cluster,
-    shards: u16,
-    voters: &[NodeInfo],
-    stamp: &Stamp,
-) -> Result<(Vec<Fact>, Reply), Reject> {
-    if cluster.is_founded() {
-        return Err(refuse(format!("the cluster is initialised already, as {}", cluster.id)));
-    }
-    if shards == 0 || shards > SHARDS_MAX {
-        return Err(Reject::InvalidArgument(format!("{shards} shards are not between 1 and {SHARDS_MAX}")));
-    }
-    let Some(feature_level) = voters.iter().map(|node| node.feature_level).min() else {
-        return Err(Reject::InvalidArgument("a cluster needs a voter".into()));
-    };
-    let feature_level = feature_level.min(FEATURE_LEVEL);
-    let mut facts = vec![Fact::Founded { cluster_id: stamp.uuid(), feature_level, shards }];
-    for (i, node) in voters.iter().enumerate() {
-        check(node)?;
-        if voters[..i].iter().any(|other| other.id == node.id) {
-            return Err(Reject::InvalidArgument(format!("node {} is named twice", node.id)));
-        }
-        let member = Member { info: node.clone(), state: MemberState::Voter, joined: stamp.now };
-        facts.push(Fact::Member(member));
-    }
-    facts.push(Fact::Namespace(Namespace::system(stamp.now)));
-    Ok((facts, Reply::Done))
+/// The facts that make a new cluster of this one's state: with one node, and with any number of shards.
+pub fn refound(cluster: &Cluster, node: NodeInfo, shards: u16, now: Time) -> Vec<Fact> {
+    let founded =
+        Fact::Founded { cluster_id: cluster.id.clone(), feature_level: cluster.feature_level, shards };
+    let removed = cluster.active_members().map(|member| in_state(member, MemberState::Removed));
+    let first = Fact::Member(Member { info: node, state: MemberState::Voter, joined: now });
+    removed.chain([founded, first]).collect()
 }
 
-pub(super) fn join(cluster: &Cluster, node: &NodeInfo, stamp: &Stamp) -> Result<(Vec<Fact>, Reply), Reject> {
-    check(node)?;
-    if node.feature_level < cluster.feature_level {
-        return Err(refuse(format!(
-            "node {} reads feature level {}, the cluster writes {}: upgrade the node first",
-            node.id, node.feature_level, cluster.feature_level
-        )));
-    }
-    let member = match cluster.members.get(&node.id) {
-        Some(member) if member.state == MemberState::Removed => return Err(was_removed(node.id)),
-        Some(member) if member.info == *node => return Ok((Vec::new(), Reply::Done)),
-        Some(member) => Member { info: node.clone(), ..member.clone() },
-        None if cluster.members.len() >= MEMBERS_MAX => {
-            return Err(refuse(format!("the cluster has had {MEMBERS_MAX} members, which is the limit")));
-        }
-        None => Member { info: node.clone(), state: MemberState::Learner, joined: stamp.now },
+pub(super) fn enroll(cluster: &Cluster, voters: &[NodeInfo], stamp: &Stamp) -> Decided {
+    voters.iter().try_for_each(|node| check(cluster, node))?;
+    let voter = |node: &NodeInfo| {
+        Fact::Member(Member { info: node.clone(), state: MemberState::Voter, joined: stamp.now })
     };
-    Ok((vec![Fact::Member(member)], Reply::Done))
+    Ok((voters.iter().filter(|_| cluster.members.is_empty()).map(voter).collect(), Reply::Done))
 }
 
-pub(super) fn promote(cluster: &Cluster, node: NodeId) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], stamp: &Stamp) -> Decided {
+    check(cluster, node)?;
+    let Some(id) = cluster.members.keys().next_back().and_then(|last| last.checked_add(1)) else {
+        return Err(Reject::Unavailable("the cluster does not know its members yet".into()));
+    };
+    if cluster.members.len() >= MEMBERS_MAX {
+        return Err(refuse(format!("the cluster has had {MEMBERS_MAX} members, which is the limit")));
+    }
+    let (replaced, others): (Vec<&Member>, Vec<&Member>) = cluster
+        .members
+        .values()
+        .filter(|member| member.stays())
+        .partition(|member| is_alike(&member.info, node));
+    if others.len() >= VOTERS_MAX {
+        return Err(refuse(format!("the cluster has {VOTERS_MAX} nodes, which is the limit")));
+    }
+    let mut facts = Vec::new();
+    for old in replaced {
+        let NodeInfo { id, name, peer_address, .. } = &old.info;
+        if live.contains(id) {
+            return Err(refuse(format!("node {id} has the name {name}, and is alive at {peer_address}")));
+        }
+        check_quorum_without(cluster, old, live)?;
+        facts.push(in_state(old, MemberState::Leaving));
+    }
+    let info = NodeInfo { id, ..node.clone() };
+    facts.push(Fact::Member(Member { info, state: MemberState::Learner, joined: stamp.now }));
+    Ok((facts, Reply::Joined(id)))
+}
+
+pub(super) fn announce(cluster: &Cluster, node: &NodeInfo) -> Decided {
+    check(cluster, node)?;
+    let member = cluster.member(node.id)?;
+    let mut others = cluster.members.values().filter(|other| other.stays() && other.info.id != node.id);
+    if let Some(other) = others.find(|other| other.info.name == node.name) {
+        return Err(refuse(format!("node {} has the name {} already", other.info.id, node.name)));
+    }
+    let changed =
+        (member.info != *node).then(|| Fact::Member(Member { info: node.clone(), ..member.clone() }));
+    Ok((changed.into_iter().collect(), Reply::Done))
+}
+
+/// Moves a member on if it is in the state `from`. In any other state it stays.
+pub(super) fn advance(cluster: &Cluster, node: NodeId, from: MemberState, to: MemberState) -> Decided {
     let member = cluster.member(node)?;
-    match member.state {
-        MemberState::Learner => Ok(become_state(member, MemberState::Voter)),
-        _ => Ok((Vec::new(), Reply::Done)),
-    }
+    Ok(((member.state == from).then(|| in_state(member, to)).into_iter().collect(), Reply::Done))
 }
 
-pub(super) fn drain(cluster: &Cluster, node: NodeId) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn drain(cluster: &Cluster, node: NodeId, live: &[NodeId]) -> Decided {
+    if !cluster.member(node)?.votes() {
+        return Err(refuse(format!("node {node} is joining or leaving, and cannot be drained")));
+    }
+    let others = || cluster.active_members().filter(|other| other.votes() && other.info.id != node);
+    if let Some(other) = others().find(|other| other.state == MemberState::Draining) {
+        return Err(refuse(format!("node {} is drained already; drain one node at a time", other.info.id)));
+    }
+    let (alive, voters) =
+        (others().filter(|other| live.contains(&other.info.id)).count(), others().count() + 1);
+    if alive <= voters / 2 {
+        return Err(no_quorum(node, alive, voters));
+    }
+    advance(cluster, node, MemberState::Voter, MemberState::Draining)
+}
+
+pub(super) fn remove(cluster: &Cluster, node: NodeId, live: &[NodeId]) -> Decided {
+    if cluster.members.get(&node).is_some_and(|member| !member.stays()) {
+        return Ok((Vec::new(), Reply::Done));
+    }
     let member = cluster.member(node)?;
-    let other_in = |state: MemberState| {
-        cluster.active_members().find(|other| other.info.id != node && other.state == state)
-    };
-    match member.state {
-        MemberState::Draining => return Ok((Vec::new(), Reply::Done)),
-        MemberState::Voter => {}
-        _ => return Err(refuse(format!("node {node} does not vote, there is nothing to drain"))),
-    }
-    if let Some(other) = other_in(MemberState::Draining) {
-        return Err(refuse(format!("node {} is draining already; drain one node at a time", other.info.id)));
-    }
-    if other_in(MemberState::Voter).is_none() {
-        return Err(refuse(format!("node {node} is the only voter, nobody could take over")));
-    }
-    Ok(become_state(member, MemberState::Draining))
+    check_quorum_without(cluster, member, live)?;
+    Ok((vec![in_state(member, MemberState::Leaving)], Reply::Done))
 }
 
-pub(super) fn resume(cluster: &Cluster, node: NodeId) -> Result<(Vec<Fact>, Reply), Reject> {
-    let member = cluster.member(node)?;
-    match member.state {
-        MemberState::Draining => Ok(become_state(member, MemberState::Voter)),
-        _ => Ok((Vec::new(), Reply::Done)),
+/// A drained node does not count as alive: it may be stopped at any moment.
+fn check_quorum_without(cluster: &Cluster, member: &Member, live: &[NodeId]) -> Result<(), Reject> {
+    let node = member.info.id;
+    let others = || cluster.active_members().filter(|other| other.votes() && other.info.id != node);
+    let alive =
+        others().filter(|other| other.state == MemberState::Voter && live.contains(&other.info.id)).count();
+    match others().count() {
+        _ if !member.votes() => Ok(()),
+        0 => Err(refuse(format!("node {node} is the last voter"))),
+        voters if alive <= voters / 2 => Err(no_quorum(node, alive, voters)),
+        _ => Ok(()),
     }
 }
 
-pub(super) fn remove(cluster: &Cluster, node: NodeId, live: &[NodeId]) -> Result<(Vec<Fact>, Reply), Reject> {
-    let member = match cluster.members.get(&node) {
-        Some(member) if member.state == MemberState::Removed => return Ok((Vec::new(), Reply::Done)),
-        _ => cluster.member(node)?,
-    };
-    if member.votes() {
-        let remaining: Vec<NodeId> = cluster
-            .active_members()
-            .filter(|other| other.votes() && other.info.id != node)
-            .map(|other| other.info.id)
-            .collect();
-        let alive = remaining.iter().filter(|id| live.contains(id)).count();
-        if remaining.is_empty() {
-            return Err(refuse(format!("node {node} is the last voter")));
-        }
-        if alive <= remaining.len() / 2 {
-            return Err(refuse(format!(
-                "without node {node} only {alive} of {} voters would be alive, which is no quorum",
-                remaining.len()
-            )));
-        }
-    }
-    Ok(become_state(member, MemberState::Removed))
-}
-
-pub(super) fn raise_feature_level(cluster: &Cluster, level: u32) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn raise_feature_level(cluster: &Cluster, level: u32) -> Decided {
     if level <= cluster.feature_level {
         return Ok((Vec::new(), Reply::Done));
     }
@@ -185,22 +195,38 @@ pub(super) fn raise_feature_level(cluster: &Cluster, level: u32) -> Result<(Vec<
     Ok((vec![Fact::FeatureLevelRaised { level }], Reply::Done))
 }
 
-fn check(node: &NodeInfo) -> Result<(), Reject> {
-    if node.id == 0 {
-        return Err(Reject::InvalidArgument("node ids begin at 1".into()));
+fn check(cluster: &Cluster, node: &NodeInfo) -> Result<(), Reject> {
+    let is_fit = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
+    if ![&node.name, &node.peer_address, &node.public_address].into_iter().all(is_fit) {
+        return Err(Reject::InvalidArgument(format!(
+            "a node's name and addresses have 1 to {TEXT_BYTES_MAX} bytes"
+        )));
     }
-    if node.peer_address.is_empty() {
-        return Err(Reject::InvalidArgument(format!("node {} has no peer address", node.id)));
+    if node.feature_level < cluster.feature_level {
+        return Err(refuse(format!(
+            "node {} reads feature level {}, the cluster writes {}: upgrade the node first",
+            node.name, node.feature_level, cluster.feature_level
+        )));
     }
     Ok(())
 }
 
-fn become_state(member: &Member, state: MemberState) -> (Vec<Fact>, Reply) {
-    (vec![Fact::Member(Member { state, ..member.clone() })], Reply::Done)
+fn is_alike(one: &NodeInfo, other: &NodeInfo) -> bool {
+    one.name == other.name || one.peer_address == other.peer_address
+}
+
+fn in_state(member: &Member, state: MemberState) -> Fact {
+    Fact::Member(Member { state, ..member.clone() })
+}
+
+fn no_quorum(node: NodeId, alive: usize, voters: usize) -> Reject {
+    refuse(format!(
+        "without node {node}, {alive} of {voters} voters would be in service, which is no majority"
+    ))
 }
 
 fn was_removed(node: NodeId) -> Reject {
-    refuse(format!("node {node} was removed from the cluster; join under a new id, with empty data"))
+    refuse(format!("node {node} was removed from the cluster"))
 }
 
 fn refuse(message: String) -> Reject {

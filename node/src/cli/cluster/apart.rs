@@ -1,18 +1,14 @@
 //! `everlog cluster apart`: what is set apart, and what becomes of it.
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use everlog_engine::base::time::Time;
-use everlog_proto::cluster as proto;
 use serde_json::json;
 
-use super::{connect, hex, plain};
-use crate::{
-    api::status::of_reject,
-    shells::{
-        apart::{Action, Asked, Named, Shown},
-        messages::{NodeMessage, NodeReply},
-    },
+use super::hex;
+use crate::shells::{
+    apart::{Action, Asked, Named, Shown},
+    messages::{NodeMessage, NodeReply},
 };
 
 #[derive(Debug, Args)]
@@ -96,12 +92,8 @@ pub(super) async fn run(address: &str, as_json: bool, options: Options) -> anyho
 }
 
 async fn ask(address: &str, asked: Asked) -> anyhow::Result<Vec<Shown>> {
-    let mut client = connect(address).await?;
-    let message = proto::InternalMessage { payload: NodeMessage::Apart(asked).encode() };
-    let reply = client.ask(message).await.map_err(plain)?.into_inner();
-    match NodeReply::decode(&reply.payload).context("the node is of another release")? {
+    match super::request(address, NodeMessage::Apart(asked)).await? {
         NodeReply::Apart(all) => Ok(all),
-        NodeReply::Reject(reject) => bail!("{}", of_reject(reject).message()),
         _ => bail!("the node is of another release"),
     }
 }

@@ -8,7 +8,7 @@
 //! Whether a node is reached is known from the Raft stream to it, which is never silent for long. So nothing here waits
 //! for a node that does not answer, and a node that has lost the majority says so to its callers.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use tonic::metadata::MetadataMap;
@@ -65,7 +65,9 @@ impl Peers {
             let peers = Peers { inner };
             let (others, lost) = {
                 let table = peers.table();
-                (table.len(), table.values().filter(|peer| peer.link.down_since(CUT_OFF_AFTER)).count())
+                let voters = peers.inner.voters.lock().unwrap_or_else(PoisonError::into_inner);
+                let others = || table.iter().filter(|(node, _)| voters.is_empty() || voters.contains(node));
+                (others().count(), others().filter(|(_, peer)| peer.link.down_since(CUT_OFF_AFTER)).count())
             };
             let (all, left) = (others + 1, others + 1 - lost);
             // Before there is a cluster, there is nothing to be cut off from.

@@ -36,6 +36,7 @@ const CONNECT_LOOK_EVERY: Duration = Duration::from_millis(10);
 /// What forming the cluster needs.
 pub struct Bootstrap {
     pub me: u64,
+    /// The nodes that form the cluster.
     pub members: Vec<config::Member>,
     pub folder: Arc<Folder>,
     pub groups: Groups,
@@ -71,7 +72,8 @@ pub async fn bootstrap(task: Bootstrap) -> Result<(), Error> {
             task.folder.settle_initialized()?;
             return task.find_own_cluster().await;
         }
-        let requested = *task.requested.borrow();
+        // A node that joins waits for the groups to call it.
+        let requested = *task.requested.borrow() && task.peers.known().len() < task.members.len();
         match task.look().await? {
             Found::AllWaiting if requested => task.form().await?,
             Found::AllWaiting => {}
@@ -140,14 +142,13 @@ impl Bootstrap {
         let ours = self.folder.cluster_id().unwrap_or_default();
         let mut strangers = BTreeMap::new();
         loop {
-            // Where the configuration says that they are, which the log may know otherwise.
-            let others: Vec<_> = self.members.iter().filter(|member| member.id != self.me).collect();
-            let answers = others.iter().map(|member| async move { (member, ask(&member.peer).await) });
-            for (member, answer) in futures::future::join_all(answers).await {
+            let others = self.peers.known();
+            let answers = others.iter().map(|member| async move { (member, ask(&member.1).await) });
+            for ((node, address), answer) in futures::future::join_all(answers).await {
                 match answer {
                     Ok(status) if status.cluster_id == ours => return Ok(()),
                     Ok(status) if !status.cluster_id.is_empty() => {
-                        strangers.insert(member.id, (&member.peer, status.cluster_id));
+                        strangers.insert(*node, (address.clone(), status.cluster_id));
                     }
                     // Without a cluster yet, or without an answer: neither a friend nor a stranger.
                     Ok(_) | Err(_) => {}
@@ -200,7 +201,7 @@ impl Bootstrap {
             if status.initialized && ours.is_empty() {
                 if !status.members.iter().any(|known| known.node_id == self.me) {
                     return Err(Error::Refused(format!(
-                        "cluster {} is already formed, and node {} is not a member of it",
+                        "cluster {} is already formed, and node {} is not a member of it; start it with `--join ADDRESS`",
                         status.cluster_id, self.me
                     )));
                 }

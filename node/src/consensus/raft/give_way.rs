@@ -27,28 +27,19 @@ pub async fn give_way(groups: Groups, peers: Peers, fitness: Fitness) {
         // Those that are still silent are looked at again, or they would stay so as leaders of a later term.
         let silent = groups.iter().filter(|group| !group.may_lead(may_stand)).count();
         if grade == Grade::Unable {
-            let others = others(&groups, &peers).await;
+            let others = peers.statuses().await;
             futures::future::join_all(groups.iter().map(|group| leave(group, &others))).await;
         }
         if grade == Grade::Unfit {
             super::hand_over(&groups, &peers).await;
         }
-        is_one_away =
-            grade == Grade::Unfit && others(&groups, &peers).await.len() + 1 < groups.members().len();
+        is_one_away = grade == Grade::Unfit && peers.statuses().await.len() + 1 < groups.members().len();
         let is_settled = grade == Grade::Fit && silent == 0;
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY), if !is_settled => {}
             () = fitness.changed_from(grade) => {}
         }
     }
-}
-
-/// What the other nodes say of themselves.
-async fn others(groups: &Groups, peers: &Peers) -> BTreeMap<u64, StatusReply> {
-    let me = peers.identity().node_id;
-    let asked = groups.members().into_keys().filter(|node| *node != me);
-    let answers = asked.map(|node| async move { Some((node, peers.status(node).await.ok()?)) });
-    futures::future::join_all(answers).await.into_iter().flatten().collect()
 }
 
 /// Believes the others about who leads the group. If that is this node, it resigns, provided that another is able to

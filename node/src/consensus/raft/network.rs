@@ -23,7 +23,7 @@ use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 
 use super::{C, bounded, pipeline, snapshot, wire};
-use crate::consensus::peer::{Lane, LinkError, Peers};
+use crate::consensus::peer::{Lane, LinkError, Peers, Source};
 
 /// Requests with entries on their way to one follower of one group.
 const PIPELINE_DEPTH: usize = 32;
@@ -62,7 +62,7 @@ impl RaftNetworkFactory<C> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
-        if let Err(error) = self.peers.learn(target, &node.peer_address) {
+        if let Err(error) = self.peers.learn(target, &node.peer_address, Source::Hearsay) {
             tracing::error!(group = self.group, target, %error, "the member's address cannot be used");
         }
         Connection { group: self.group, target, peers: self.peers.clone(), acknowledged: Arc::default() }

@@ -19,18 +19,22 @@
 //! enough: with five voters, the one that did not answer could be the candidate. So with one member down and
 //! another one recovering, a cluster of three waits for the first: what only that one knows may be acknowledged.
 //! Members that are all copies of one folder hear of nothing greater than what they have, and go on at once.
+//!
+//! The member may also have forgotten who the voters are. So it asks every node that any voter takes for one, unless
+//! that node has left for ever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use everlog_proto::cluster::StatusReply;
 use everlog_proto::cluster::raft_message::Body;
 use openraft::raft::VoteRequest;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use super::{C, Error, Group, Groups, wire};
 use crate::consensus::folder::Folder;
-use crate::consensus::peer::{Lane, Peers};
+use crate::consensus::peer::{Lane, Peers, Source};
 
 /// Pause between two looks at how far the groups are.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -61,8 +65,8 @@ impl Trust {
 /// What recovering needs.
 pub struct Recovery {
     pub me: u64,
-    /// The members by the configuration, for groups that have lost even that.
-    pub members: Vec<u64>,
+    /// The other voters by configuration and folder, for groups that have lost even that.
+    pub remembered: Vec<u64>,
     pub folder: Arc<Folder>,
     pub groups: Groups,
     pub peers: Peers,
@@ -90,8 +94,8 @@ pub async fn recover(task: Recovery) -> Error {
 impl Recovery {
     async fn run(&self) -> Result<(), Error> {
         let why = self.folder.recovering().unwrap_or_default();
-        let mut members: Vec<Recovering> = self.groups.iter().map(|group| self.begin(group)).collect();
-        let is_alone = members.iter().all(|member| member.others.is_empty());
+        let mut members: Vec<Recovering> = self.groups.iter().map(Recovering::new).collect();
+        let is_alone = self.peers.known().is_empty();
         if !is_alone {
             tracing::warn!(
                 why,
@@ -99,9 +103,16 @@ impl Recovery {
                  members, and they fill it again"
             );
         }
-        let mut told = BTreeSet::new();
+        let (mut told, mut statuses) = (BTreeSet::new(), BTreeMap::new());
         loop {
-            futures::future::join_all(members.iter_mut().map(|member| member.go_on(&self.peers))).await;
+            if members.iter().any(|member| member.group.trust() == Trust::None) {
+                statuses.extend(self.peers.statuses().await);
+            }
+            for member in &mut members {
+                member.others = self.other_voters(member.group, &statuses);
+            }
+            futures::future::join_all(members.iter_mut().map(|member| member.go_on(&self.peers, &statuses)))
+                .await;
             members.retain(|member| member.group.trust() != Trust::Full);
             if members.is_empty() {
                 break;
@@ -131,18 +142,31 @@ impl Recovery {
         Ok(())
     }
 
-    fn begin<'a>(&self, group: &'a Group) -> Recovering<'a> {
-        let voters = group.voters();
-        let known = if voters.is_empty() { &self.members } else { &voters };
-        let others = known.iter().copied().filter(|node| *node != self.me).collect();
-        Recovering { group, others, known: BTreeMap::new() }
+    /// The other nodes that anybody takes for voters of the group. They become known as peers.
+    fn other_voters(&self, group: &Group, statuses: &BTreeMap<u64, StatusReply>) -> BTreeSet<u64> {
+        let views =
+            statuses.values().flat_map(|status| &status.groups).filter(|view| view.group == group.id());
+        let mut voters: BTreeSet<u64> =
+            views.flat_map(|view| view.voters.clone()).chain(group.voters()).collect();
+        if statuses.is_empty() || voters.is_empty() {
+            voters.extend(&self.remembered);
+        }
+        let mut removed = self.folder.removed();
+        removed.extend(statuses.values().flat_map(|status| &status.removed));
+        voters.retain(|node| *node != self.me && !removed.contains(node));
+        let members = statuses.values().flat_map(|status| &status.members);
+        for member in members.filter(|member| voters.contains(&member.node_id)) {
+            // A node without an address stays silent, and the operator is told of that.
+            let _ = self.peers.learn(member.node_id, &member.peer_address, Source::Hearsay);
+        }
+        voters
     }
 }
 
 /// This member in one group.
 struct Recovering<'a> {
     group: &'a Group,
-    others: Vec<u64>,
+    others: BTreeSet<u64>,
     known: BTreeMap<u64, Known>,
 }
 
@@ -153,16 +177,23 @@ struct Known {
     last: Option<LogIdOf<C>>,
 }
 
-impl Recovering<'_> {
+impl<'a> Recovering<'a> {
+    fn new(group: &'a Group) -> Self {
+        Recovering { group, others: BTreeSet::new(), known: BTreeMap::new() }
+    }
+
     fn silent(&self) -> impl Iterator<Item = u64> {
         let is_needed = self.group.trust() == Trust::None;
         self.others.iter().copied().filter(move |node| is_needed && !self.known.contains_key(node))
     }
 
     /// Takes as many steps as are possible now. A group that has stopped takes none; the node then stops, too.
-    async fn go_on(&mut self, peers: &Peers) {
+    async fn go_on(&mut self, peers: &Peers, statuses: &BTreeMap<u64, StatusReply>) {
         if self.group.trust() == Trust::None {
-            let answers = self.silent().map(|node| ask(self.group, peers, node));
+            let answers = self
+                .silent()
+                .filter(|node| statuses.contains_key(node))
+                .map(|node| ask(self.group, peers, node));
             let answers = futures::future::join_all(answers).await;
             self.known.extend(answers.into_iter().flatten());
             if self.silent().next().is_some() {

@@ -11,7 +11,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 use super::{HandedOut, NodeMessage, NodeReply};
 use crate::shells::{
-    apart, ask, batches, cluster, deployments, history, list, messenger, nexus,
+    apart, ask, batches, cluster, deployments, history, list, members, messenger, nexus,
     router::{Place, Router},
     workers,
 };
@@ -176,6 +176,9 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                 Ok(index) => NodeReply::Index(index),
                 Err(reject) => NodeReply::Reject(reject),
             },
+            NodeMessage::Members(asked) => {
+                members::answer(router, asked).await.unwrap_or_else(NodeReply::Reject)
+            }
             NodeMessage::Workers(asked) => NodeReply::Workers(workers::part_here(router, &asked)),
             NodeMessage::Nexus(dispatch) => NodeReply::Nexus(nexus::here(router, dispatch).await),
             NodeMessage::ClusterBarrier => match cluster::barrier_here(router).await {

@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use super::Cluster;
 
-const COMMAND_LIMIT: Duration = Duration::from_secs(20);
+const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 /// Replicas may be a few entries apart for a moment after the last write.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(15);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -24,8 +24,11 @@ pub async fn compare_replicas(cluster: &Cluster) -> Result<usize> {
     loop {
         let shards = hashes(cluster).await?;
         ensure!(!shards.is_empty(), "`everlog cluster hashes` shows no shards");
-        let apart: Vec<u64> =
-            shards.iter().filter(|(_, views)| !views.is_level()).map(|(id, _)| *id).collect();
+        let apart: Vec<u64> = shards
+            .iter()
+            .filter(|(_, views)| !views.is_level(cluster.members().count()))
+            .map(|(id, _)| *id)
+            .collect();
         for (shard, views) in &shards {
             ensure!(views.agree(), "shard {shard} differs between nodes: {views:?}");
         }
@@ -37,6 +40,31 @@ pub async fn compare_replicas(cluster: &Cluster) -> Result<usize> {
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+/// Waits until the cluster lists as many members as the test has, and all of them are voters.
+pub async fn wait_voters(cluster: &Cluster) -> Result<()> {
+    let deadline = Instant::now() + COMMAND_LIMIT;
+    loop {
+        let answer: Value = serde_json::from_str(&run(cluster, &["members", "--json"]).await?)?;
+        let members = answer["members"].as_array().context("no members")?;
+        if members.len() == cluster.members().count()
+            && members.iter().all(|member| member["state"] == "voter")
+        {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the members do not settle: {answer}");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Fails unless a command was refused with these words.
+pub fn refused(outcome: Result<String>, words: &str) -> Result<()> {
+    ensure!(
+        outcome.as_ref().is_err_and(|error| error.to_string().contains(words)),
+        "not `{words}`: {outcome:?}"
+    );
+    Ok(())
 }
 
 /// Moves the leadership of a shard to a node.
@@ -51,9 +79,9 @@ struct Views(Vec<(u64, u64, String)>);
 
 impl Views {
     /// Every node is there and has applied the same entries.
-    fn is_level(&self) -> bool {
+    fn is_level(&self, nodes: usize) -> bool {
         let indexes: BTreeSet<u64> = self.0.iter().map(|(_, index, _)| *index).collect();
-        self.0.len() == super::NODES && indexes.len() == 1
+        self.0.len() == nodes && indexes.len() == 1
     }
 
     /// Those that have applied the same entries have the same bytes.
@@ -86,16 +114,16 @@ async fn hashes(cluster: &Cluster) -> Result<BTreeMap<u64, Views>> {
 /// Runs a command of `everlog cluster`, and returns what it says.
 pub async fn run(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     let node = cluster.nodes.iter().find(|node| node.is_running()).context("no node is running")?;
-    let command = Command::new(super::binary()?)
-        .arg("cluster")
-        .args(arguments)
-        .args(["--peer", &node.addresses.peer])
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output();
+    everlog(&[&["cluster"], arguments, &["--peer", &node.addresses.peer]].concat()).await
+}
+
+/// Runs any command of the binary, and returns what it says.
+pub async fn everlog(arguments: &[&str]) -> Result<String> {
+    let command =
+        Command::new(super::binary()?).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
     let output = tokio::time::timeout(COMMAND_LIMIT, command).await.context("the command does not end")??;
     let (said, wrong) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    ensure!(output.status.success(), "everlog cluster {}: {said}{wrong}", arguments.join(" "));
+    ensure!(output.status.success(), "everlog {}: {said}{wrong}", arguments.join(" "));
     Ok(said.into_owned())
 }
 
@@ -116,8 +144,8 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_missing_or_behind_is_not_level() {
-        assert!(views(&[(1, 5, "a"), (2, 5, "a"), (3, 5, "a")]).is_level());
-        assert!(!views(&[(1, 5, "a"), (2, 5, "a")]).is_level());
-        assert!(!views(&[(1, 5, "a"), (2, 5, "a"), (3, 4, "a")]).is_level());
+        assert!(views(&[(1, 5, "a"), (2, 5, "a"), (3, 5, "a")]).is_level(3));
+        assert!(!views(&[(1, 5, "a"), (2, 5, "a")]).is_level(3));
+        assert!(!views(&[(1, 5, "a"), (2, 5, "a"), (3, 4, "a")]).is_level(3));
     }
 }

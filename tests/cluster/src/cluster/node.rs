@@ -26,6 +26,10 @@ pub struct Node {
     pub id: usize,
     pub addresses: Addresses,
     pub folder: PathBuf,
+    /// Further arguments of the server.
+    pub arguments: Vec<String>,
+    /// It is not waited for, asked or compared any more.
+    pub has_left: bool,
     data_dir: PathBuf,
     binary: PathBuf,
     process: Option<Child>,
@@ -46,7 +50,17 @@ impl Node {
         fs::create_dir_all(&folder)?;
         let (addresses, binary) = (addresses.clone(), binary.to_owned());
         let data_dir = folder.join("data");
-        let node = Self { id, addresses, folder, data_dir, binary, process: None, machine: None };
+        let node = Self {
+            id,
+            addresses,
+            folder,
+            data_dir,
+            binary,
+            process: None,
+            machine: None,
+            arguments: Vec::new(),
+            has_left: false,
+        };
         fs::write(node.config_file(), config(&node, members, settings)?)?;
         Ok(node)
     }
@@ -109,6 +123,7 @@ impl Node {
             .arg("server")
             .arg("--config")
             .arg(self.config_file())
+            .args(&self.arguments)
             // The end of this pipe tells the server that the test is gone, however it went.
             .arg("--stop-on-stdin-end")
             .stdin(Stdio::piped())
@@ -143,6 +158,11 @@ impl Node {
     /// Asks the process to end (SIGTERM) and waits until it has; how long it took.
     pub fn terminate(&mut self, limit: Duration) -> Result<Duration> {
         self.signal(Signal::TERM)?;
+        self.wait_ended(limit)
+    }
+
+    /// Waits until the process has ended well; how long it took.
+    pub fn wait_ended(&mut self, limit: Duration) -> Result<Duration> {
         let asked = Instant::now();
         loop {
             if let Some(status) = self.exited()? {
@@ -153,7 +173,7 @@ impl Node {
                 return Ok(asked.elapsed());
             }
             if asked.elapsed() > limit {
-                bail!("node {} did not end within {limit:?} of SIGTERM\n{}", self.id, self.log_tail());
+                bail!("node {} did not end within {limit:?}\n{}", self.id, self.log_tail());
             }
             std::thread::sleep(LOOK_EVERY);
         }

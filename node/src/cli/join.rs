@@ -1,0 +1,61 @@
+//! `everlog server --join`: a node with an empty folder asks a running cluster for a number.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use everlog_engine::cluster::Reply;
+
+use super::cluster::{ask, request};
+use crate::{
+    base::config::Config,
+    consensus::folder::{Folder, Origin},
+    shells::{
+        members::{self, Asked},
+        messages::{NodeMessage, NodeReply},
+    },
+};
+
+const TRY_EVERY: Duration = Duration::from_secs(1);
+
+/// Joins if the node has to, however long that takes.
+pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
+    if config.join.is_empty() || Folder::origin(&config.data_dir)? != Origin::None {
+        return Ok(());
+    }
+    let folder = Folder::open(&config.data_dir, config.node_id, config.raft.shards)?;
+    let mut told = vec![String::new(); config.join.len()];
+    loop {
+        for (address, told) in config.join.iter().zip(&mut told) {
+            let Err(error) = join_through(address, config, &folder).await else { return Ok(()) };
+            if error.is::<crate::consensus::folder::Error>() {
+                return Err(error);
+            }
+            if *told != error.to_string() {
+                *told = error.to_string();
+                tracing::warn!(address, why = told, "this node cannot join yet, and goes on trying");
+            }
+        }
+        tokio::time::sleep(TRY_EVERY).await;
+    }
+}
+
+async fn join_through(address: &str, config: &Config, folder: &Folder) -> anyhow::Result<()> {
+    let status = ask(address).await?;
+    ensure!(status.initialized, "the cluster is not formed yet");
+    let asked = NodeMessage::Members(Asked::Join(members::describe(config)));
+    let NodeReply::Cluster(Reply::Joined(node)) = request(address, asked).await? else {
+        bail!("the node is of another release");
+    };
+    let others = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
+    folder.join(&status.cluster_id, node, status.groups.len() as u64, others)?;
+    tracing::info!(node, cluster = status.cluster_id, "joined; the other nodes fill this one");
+    Ok(())
+}
+
+/// The configuration with the number that the node got when it joined.
+pub(super) fn numbered(config: Config) -> anyhow::Result<Config> {
+    Ok(match Folder::origin(&config.data_dir)? {
+        Origin::Joined { node_id, shards } => config.joined(node_id, shards),
+        Origin::Configured | Origin::None => config,
+    })
+}

@@ -1,0 +1,188 @@
+//! Changes of a group's members, one step at a time.
+//!
+//! The leader compares the members with the wanted ones and takes the next step. It remembers nothing, so the next
+//! leader goes on at the same place. A new node is a learner until it is level. Voters change by joint consensus, and
+//! only if a majority of the new voters is level: a change that cannot be committed would stop the group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use everlog_raft_store::Member;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::{ChangeMembers, Instant as _};
+
+use super::{Error, Group};
+use crate::consensus::folder::Folder;
+use crate::consensus::peer::Peers;
+
+/// A node is level if it is at most so many entries behind, and has answered within so long.
+const LAG_MAX: u64 = 256;
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a node asks the others whether it still belongs to them.
+const ASK_EVERY: Duration = Duration::from_secs(2);
+
+/// The members of a group, as this node knows them.
+#[derive(Clone, Debug, Default)]
+pub struct Membership {
+    pub voters: BTreeSet<u64>,
+    pub learners: BTreeSet<u64>,
+    /// Old and new voters both have a say.
+    is_joint: bool,
+    is_committed: bool,
+    /// Known to the leader only, which is among them.
+    level: BTreeSet<u64>,
+}
+
+/// The members that all groups should have. A node that is named nowhere stays as it is.
+#[derive(Clone, Debug, Default)]
+pub struct Wanted {
+    pub staying: BTreeMap<u64, Member>,
+    pub leaving: BTreeSet<u64>,
+    /// Nodes that may not get a vote now.
+    pub unfit: BTreeSet<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    AddLearners(BTreeMap<u64, Member>),
+    RemoveLearners(BTreeSet<u64>),
+    SetVoters(BTreeSet<u64>),
+    /// Ends the joint consensus that an earlier step has begun.
+    Finish,
+}
+
+impl Membership {
+    /// Whether no change is under way.
+    pub fn is_settled(&self) -> bool {
+        self.is_committed && !self.is_joint
+    }
+
+    pub fn has(&self, node: u64) -> bool {
+        self.voters.contains(&node) || self.learners.contains(&node)
+    }
+
+    /// The leader's next step. A leader that leaves hands the group over first.
+    pub fn next_step(&self, wanted: &Wanted, leader: u64) -> Option<Step> {
+        if !self.is_settled() {
+            return self.is_committed.then_some(Step::Finish);
+        }
+        let mut missing = wanted.staying.clone();
+        missing.retain(|node, _| !self.has(*node));
+        if !missing.is_empty() {
+            return Some(Step::AddLearners(missing));
+        }
+        if !self.learners.is_disjoint(&wanted.leaving) {
+            return Some(Step::RemoveLearners(&self.learners & &wanted.leaving));
+        }
+        let promoted = &(&self.learners & &self.level) - &wanted.unfit;
+        let mut voters = &(&self.voters - &wanted.leaving) | &promoted;
+        voters.insert(leader);
+        let can_commit = 2 * voters.intersection(&self.level).count() > voters.len();
+        (voters != self.voters && can_commit).then_some(Step::SetVoters(voters))
+    }
+}
+
+impl Group {
+    pub fn membership(&self) -> Membership {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let (stored, last) = (&metrics.membership_config, metrics.last_log_index.unwrap_or_default());
+        let is_heard = |node: &u64| {
+            let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(node)?.as_ref());
+            heard.is_some_and(|at| at.elapsed() <= SILENCE_MAX)
+        };
+        let level = metrics.replication.iter().flatten().filter(|(node, matched)| {
+            is_heard(node) && matched.is_some_and(|matched| matched.index + LAG_MAX >= last)
+        });
+        Membership {
+            voters: stored.membership().voter_ids().collect(),
+            learners: stored.membership().learner_ids().collect(),
+            is_joint: stored.membership().get_joint_config().len() > 1,
+            is_committed: stored.log_id().is_some() && *stored.log_id() <= metrics.last_applied,
+            level: level.map(|(node, _)| *node).chain([metrics.id]).collect(),
+        }
+    }
+
+    /// Takes a step, as the leader. One that fails may still take effect.
+    pub async fn change_members(&self, step: Step) -> Result<(), String> {
+        let change = match step {
+            Step::AddLearners(nodes) => ChangeMembers::AddNodes(nodes),
+            Step::RemoveLearners(nodes) => ChangeMembers::RemoveNodes(nodes),
+            Step::SetVoters(nodes) => ChangeMembers::ReplaceAllVoters(nodes),
+            Step::Finish => ChangeMembers::AddVoterIds(BTreeSet::new()),
+        };
+        let changed = tokio::time::timeout(STEP_TIMEOUT, self.raft().change_membership(change, false)).await;
+        changed.map_err(|late| late.to_string())?.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+/// Returns when this node was removed from the cluster, and its folder knows. No group tells a former member.
+pub async fn removed(folder: &Folder, peers: &Peers) -> Result<(), Error> {
+    let me = peers.identity().node_id;
+    loop {
+        tokio::time::sleep(ASK_EVERY).await;
+        if peers.statuses().await.values().any(|status| status.removed.contains(&me)) {
+            tracing::warn!(
+                "this node was removed from the cluster, and stops; its data folder can be deleted"
+            );
+            return Ok(folder.remember_members(BTreeMap::new(), [me].into())?);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(nodes: &[u64]) -> BTreeSet<u64> {
+        nodes.iter().copied().collect()
+    }
+
+    fn group(voters: &[u64], learners: &[u64], level: &[u64]) -> Membership {
+        Membership {
+            voters: set(voters),
+            learners: set(learners),
+            level: set(level),
+            is_joint: false,
+            is_committed: true,
+        }
+    }
+
+    fn wanted(staying: &[u64], leaving: &[u64]) -> Wanted {
+        let staying = staying.iter().map(|node| (*node, Member::default())).collect();
+        Wanted { staying, leaving: set(leaving), unfit: BTreeSet::new() }
+    }
+
+    #[test]
+    fn a_new_node_votes_when_it_is_level_and_fit() {
+        let two = wanted(&[1, 2], &[]);
+        assert_eq!(
+            group(&[1], &[], &[1]).next_step(&two, 1),
+            Some(Step::AddLearners(wanted(&[2], &[]).staying))
+        );
+        assert_eq!(group(&[1], &[2], &[1]).next_step(&two, 1), None);
+        let level = group(&[1], &[2], &[1, 2]);
+        assert_eq!(level.next_step(&two, 1), Some(Step::SetVoters(set(&[1, 2]))));
+        assert_eq!(level.next_step(&wanted(&[1], &[2]), 1), Some(Step::RemoveLearners(set(&[2]))));
+        assert_eq!(level.next_step(&Wanted { unfit: set(&[2]), ..two }, 1), None);
+    }
+
+    #[test]
+    fn a_voter_stays_while_it_leads_or_the_majority_needs_it() {
+        let without = wanted(&[1, 2], &[3]);
+        assert_eq!(group(&[1, 2, 3], &[], &[1, 3]).next_step(&without, 1), None);
+        assert_eq!(group(&[1, 2, 3], &[], &[1, 2, 3]).next_step(&without, 3), None);
+        assert_eq!(
+            group(&[1, 2, 3], &[], &[1, 2]).next_step(&without, 1),
+            Some(Step::SetVoters(set(&[1, 2])))
+        );
+    }
+
+    #[test]
+    fn the_next_leader_finishes_a_change() {
+        let joint = Membership { is_joint: true, ..group(&[1, 2], &[], &[1, 2]) };
+        assert_eq!(joint.next_step(&Wanted::default(), 2), Some(Step::Finish));
+        assert_eq!(Membership { is_committed: false, ..joint }.next_step(&Wanted::default(), 2), None);
+    }
+}

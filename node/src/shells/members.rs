@@ -1,0 +1,226 @@
+//! Nodes come and go.
+//!
+//! An operator, or a node that joins, changes the list of members in the cluster's state and nothing else. Every node
+//! follows that list: it connects to the members, and moves the groups that it leads towards them. The leader of shard
+//! 0 writes down when all groups have arrived. No step depends on memory, so any node may die at any moment.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everlog_engine::{
+    base::reject::Reject,
+    cluster::{Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Request},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    base::{
+        config::Config,
+        fitness::{Cause, Grade},
+    },
+    consensus::{
+        peer::{self, Source},
+        raft::{Group, Membership, Step, Wanted},
+    },
+    host::Node,
+    shells::{
+        cluster::{self, CLUSTER_SHARD},
+        messages::{self, NodeMessage, NodeReply},
+        router::Router,
+    },
+};
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Asked {
+    /// Answered from the state of the node that is asked, also without a majority.
+    List,
+    Join(NodeInfo),
+    Announce(NodeInfo),
+    Drain(NodeId),
+    Resume(NodeId),
+    Remove(NodeId),
+}
+
+/// This node, as the list of members should have it.
+pub fn describe(config: &Config) -> NodeInfo {
+    let me = config.me();
+    let name = if config.name.is_empty() { me.peer.clone() } else { config.name.clone() };
+    NodeInfo { id: me.id, name, peer_address: me.peer, public_address: me.api, feature_level: FEATURE_LEVEL }
+}
+
+/// A node, as Raft groups have it.
+pub fn addresses(node: &NodeInfo) -> everlog_raft_store::Member {
+    everlog_raft_store::Member {
+        peer_address: node.peer_address.clone(),
+        api_address: node.public_address.clone(),
+    }
+}
+
+pub async fn answer(router: &Router, asked: Asked) -> Result<NodeReply, Reject> {
+    if let Asked::Join(node) | Asked::Announce(node) = &asked {
+        peer::endpoint(&node.peer_address).map_err(|error| Reject::InvalidArgument(error.to_string()))?;
+    }
+    let request = match asked {
+        Asked::List => {
+            return Ok(NodeReply::Members(router.cluster().borrow().members.values().cloned().collect()));
+        }
+        Asked::Join(node) => Request::Join { node, live: live(router).await },
+        Asked::Announce(node) => Request::Announce { node },
+        Asked::Drain(node) => Request::Drain { node, live: live(router).await },
+        Asked::Resume(node) => Request::Resume { node },
+        Asked::Remove(node) => Request::Remove { node, live: live(router).await },
+    };
+    cluster::decide(router, request).await.map(NodeReply::Cluster)
+}
+
+/// The nodes that a majority can count on now.
+async fn live(router: &Router) -> Vec<NodeId> {
+    let mut others = router.peers().statuses().await;
+    others.retain(|_, status| !status.recovering && !status.draining);
+    let is_recovering = router.groups().recovering().borrow().is_some();
+    others.into_keys().chain((!is_recovering).then_some(router.me())).collect()
+}
+
+/// Follows the list of members until the node stops.
+pub async fn follow(router: Router, node: Node) {
+    let mut stopping = node.stopping.clone();
+    let connecting = async {
+        let mut remembered = BTreeMap::new();
+        loop {
+            let cluster = router.cluster().borrow().clone();
+            connect(&node, &cluster);
+            if cluster.members != remembered && remember(&node, &cluster).await {
+                remembered = cluster.members.clone();
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    };
+    // This waits for other nodes, and connecting to them must not wait for it.
+    let changing = async {
+        loop {
+            if let Err(error) = change_groups(&router).await.and(note_progress(&router).await) {
+                tracing::debug!(?error, "the members are looked at again");
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    };
+    tokio::select! {
+        _ = futures::future::join3(connecting, changing, announce(&router, describe(&node.config))) => {}
+        () = crate::base::risen(&mut stopping) => {}
+    }
+}
+
+/// Brings connections and fitness in line with the list.
+fn connect(node: &Node, cluster: &Cluster) {
+    node.peers.set_voters(node.groups.voters());
+    for Member { info, state, .. } in cluster.members.values() {
+        if *state == MemberState::Removed {
+            node.peers.forget(info.id);
+        } else if let Err(error) = node.peers.learn(info.id, &info.peer_address, Source::Members) {
+            tracing::debug!(node = info.id, %error, "a member has no address");
+        }
+    }
+    let why = match cluster.members.get(&node.identity.node_id).map(|me| me.state) {
+        Some(MemberState::Draining) => Some("the node is drained; `everlog cluster resume` ends that"),
+        Some(MemberState::Leaving | MemberState::Removed) => Some("the node is leaving the cluster"),
+        Some(MemberState::Learner | MemberState::Voter) | None => None,
+    };
+    node.fitness.set(Cause::Operator, why.map(|why| (Grade::Unfit, why.to_owned())));
+}
+
+/// Writes the members into the data folder. False if that failed.
+async fn remember(node: &Node, cluster: &Cluster) -> bool {
+    let voters = cluster.members.values().filter(|member| member.votes());
+    let voters = voters.map(|member| (member.info.id, member.info.peer_address.clone())).collect();
+    let removed = cluster.members.values().filter(|member| member.state == MemberState::Removed);
+    let (removed, folder) = (removed.map(|member| member.info.id).collect(), node.folder.clone());
+    let written = tokio::task::spawn_blocking(move || folder.remember_members(voters, removed)).await;
+    matches!(written, Ok(Ok(())))
+}
+
+/// Corrects this node's entry in the list. Another node passes that on: no leader reaches a node that has moved.
+async fn announce(router: &Router, me: NodeInfo) {
+    for attempt in 0.. {
+        tokio::time::sleep(LOOK_EVERY).await;
+        if router.cluster().borrow().members.get(&me.id).is_none_or(|listed| listed.info == me) {
+            continue;
+        }
+        let nodes = [router.peers().reached(), vec![me.id]].concat();
+        let message = NodeMessage::Members(Asked::Announce(me.clone()));
+        if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) =
+            messages::send_to(router, nodes[attempt % nodes.len()], message).await
+        {
+            return tracing::error!(why, "the cluster refuses the name or the address of this node");
+        }
+    }
+}
+
+/// Takes the next step in each group that this node leads.
+async fn change_groups(router: &Router) -> Result<(), Reject> {
+    if steps(router, BTreeSet::new()).is_empty() {
+        return Ok(());
+    }
+    let statuses = router.peers().statuses().await;
+    let is_fit = |node: &NodeId| {
+        statuses
+            .get(node)
+            .is_some_and(|it| it.initialized && !(it.recovering || it.draining || it.short_of_room))
+    };
+    // An old list could bring back a node that has left.
+    cluster::refresh(router).await?;
+    let unfit = router.cluster().borrow().members.keys().copied().filter(|node| !is_fit(node)).collect();
+    let changes = steps(router, unfit).into_iter().map(|(group, step)| group.change_members(step));
+    futures::future::join_all(changes)
+        .await
+        .into_iter()
+        .collect::<Result<(), _>>()
+        .map_err(Reject::Unavailable)
+}
+
+fn steps(router: &Router, unfit: BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
+    let cluster = router.cluster().borrow().clone();
+    let (staying, leaving): (Vec<_>, Vec<_>) = cluster.members.values().partition(|member| member.stays());
+    let wanted = Wanted {
+        staying: staying.iter().map(|member| (member.info.id, addresses(&member.info))).collect(),
+        leaving: leaving.iter().map(|member| member.info.id).collect(),
+        unfit,
+    };
+    let led = router.groups().iter().filter(|group| group.leadership().borrow().is_me);
+    led.filter_map(|group| Some((group, group.membership().next_step(&wanted, router.me())?))).collect()
+}
+
+/// Writes into the list how far the groups have come.
+async fn note_progress(router: &Router) -> Result<(), Reject> {
+    if !router.leads(CLUSTER_SHARD) {
+        return Ok(());
+    }
+    let cluster = router.cluster().borrow().clone();
+    if cluster.members.is_empty() {
+        let founder = |(id, member): (NodeId, everlog_raft_store::Member)| NodeInfo {
+            id,
+            name: member.peer_address.clone(),
+            peer_address: member.peer_address,
+            public_address: member.api_address,
+            feature_level: cluster.feature_level,
+        };
+        let voters = router.groups().members().into_iter().map(founder).collect();
+        cluster::decide_here(router, Request::Enroll { voters }).await?;
+    }
+    for Member { info: NodeInfo { id: node, name, .. }, state, .. } in cluster.active_members() {
+        let everywhere = |holds: fn(&Membership, NodeId) -> bool| {
+            router.groups().iter().map(Group::membership).all(|it| it.is_settled() && holds(&it, *node))
+        };
+        if *state == MemberState::Learner && everywhere(|it, node| it.voters.contains(&node)) {
+            cluster::decide_here(router, Request::Promote { node: *node }).await?;
+            tracing::info!(node, name, "a node has joined, and votes in all shards");
+        } else if *state == MemberState::Leaving && everywhere(|it, node| !it.has(node)) {
+            cluster::decide_here(router, Request::Left { node: *node }).await?;
+            tracing::info!(node, name, "a node has left the cluster");
+        }
+    }
+    Ok(())
+}

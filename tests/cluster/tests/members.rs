@@ -1,0 +1,90 @@
+//! Nodes are added, drained, replaced and removed under load, and nothing that was acknowledged is lost or doubled.
+
+use std::{fs, time::Duration};
+
+use anyhow::{Result, ensure};
+use everlog_cluster_tests::{
+    api::Api,
+    cluster::{
+        Cluster,
+        admin::{self, refused, wait_voters},
+    },
+    scenario::Load,
+};
+
+/// Logs are short, so that new nodes need snapshots.
+const SETTINGS: [&str; 3] = ["raft.shards=4", "raft.snapshot_entries=200", "raft.snapshot_keep_entries=50"];
+const A_WHILE: Duration = Duration::from_secs(2);
+const END_LIMIT: Duration = Duration::from_secs(60);
+
+async fn remove(cluster: &mut Cluster, id: usize, name: &str) -> Result<()> {
+    admin::run(cluster, &["remove", name]).await?;
+    cluster.node(id).wait_ended(END_LIMIT)?;
+    cluster.node(id).has_left = true;
+    Ok(())
+}
+
+fn add(cluster: &mut Cluster, name: &str) -> Result<usize> {
+    let id = cluster.add_machine(&[&format!("name='{name}'")])?;
+    cluster.node(id).start()?;
+    Ok(id)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_nodes_become_five_and_three_again() -> Result<()> {
+    let mut cluster = Cluster::start_with(&SETTINGS).await?;
+    let load = Load::start(Api::new(&[cluster.node(3).addresses.api.clone()])?);
+    load.run(A_WHILE).await;
+    let added = [add(&mut cluster, "four")?, add(&mut cluster, "five")?];
+    wait_voters(&cluster).await?;
+    cluster.wait_ready().await?;
+
+    admin::run(&cluster, &["drain", "1"]).await?;
+    ensure!(!cluster.leaders().await.values().any(|leader| *leader == 1), "a drained node leads");
+    refused(admin::run(&cluster, &["drain", "four"]).await, "one node at a time")?;
+    admin::run(&cluster, &["resume", "1"]).await?;
+    remove(&mut cluster, 1, "1").await?;
+    remove(&mut cluster, 2, "2").await?;
+    wait_voters(&cluster).await?;
+    println!("errors that clients met: {:?}", load.api.errors());
+    let config = cluster.node(1).config_file();
+    refused(admin::everlog(&["server", "--config", &config.to_string_lossy()]).await, "was removed")?;
+
+    // Its configuration names no node that is still there.
+    cluster.node(3).kill();
+    fs::remove_dir_all(cluster.node(3).data_dir().join("log"))?;
+    cluster.node(3).start()?;
+    cluster.wait_ready().await?;
+    cluster.node(added[0]).kill();
+    cluster.node(added[0]).arguments.clear();
+    cluster.node(added[0]).start()?;
+    cluster.wait_ready().await?;
+    wait_voters(&cluster).await?;
+    load.conclude(Some(&cluster)).await?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_disk_is_replaced_while_nodes_die() -> Result<()> {
+    let mut cluster = Cluster::start_with(&SETTINGS).await?;
+    let load = Load::start(cluster.api()?);
+    load.run(A_WHILE).await;
+    for id in 1..=3 {
+        cluster.node(id).kill();
+        fs::remove_dir_all(cluster.node(id).data_dir())?;
+        cluster.let_join(id);
+        cluster.node(id).start()?;
+        // Another node dies in the middle of the change, at another moment each time.
+        while !fs::read_to_string(cluster.node(id).log_file())?.contains("joined;") {
+            ensure!(load.recorder.now() < 5 * END_LIMIT, "{}", cluster.node(id).log_tail());
+            load.run(Duration::from_millis(20)).await;
+        }
+        load.run(Duration::from_millis(200 * id as u64)).await;
+        cluster.node(id % 3 + 1).kill();
+        cluster.node(id % 3 + 1).start()?;
+        cluster.wait_ready().await?;
+        wait_voters(&cluster).await?;
+    }
+    load.conclude(Some(&cluster)).await?;
+    cluster.passed()
+}
