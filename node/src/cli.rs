@@ -19,6 +19,7 @@ macro_rules! say {
     ($($text:tt)*) => { $crate::cli::print(format_args!("{}\n", format_args!($($text)*))) };
 }
 
+mod backup;
 mod cluster;
 #[cfg(feature = "demo")]
 mod demo;
@@ -53,6 +54,13 @@ enum Command {
     Server(server::Options),
     /// Ask or change a running cluster.
     Cluster(cluster::Options),
+    /// Make, list or check backups.
+    Backup {
+        #[command(subcommand)]
+        command: backup::Command,
+    },
+    /// Make the first node of a new cluster from a backup.
+    Restore(backup::Restore),
     /// Check that a worker still replays recorded histories.
     Replay(replay::Options),
     /// Show or check a configuration.
@@ -99,6 +107,8 @@ pub fn main() -> ExitCode {
         Command::DemoWorker(options) => demo::work(options),
         Command::Server(options) => server::run(options),
         Command::Cluster(options) => cluster::run(options),
+        Command::Backup { command } => backup::run(command),
+        Command::Restore(options) => backup::restore(options),
         Command::Replay(options) => replay::run(options),
         Command::Config { command } => show(command),
     };

@@ -441,7 +441,7 @@ fn damaged(error: &anyhow::Error, folder: &Path) -> String {
 }
 
 /// Opens the store on a thread that may block: after a kill the tables' file takes seconds.
-async fn open_store(config: &Config, may_lack_end: bool) -> anyhow::Result<Store> {
+pub(crate) async fn open_store(config: &Config, may_lack_end: bool) -> anyhow::Result<Store> {
     let (folder, mut options) = (config.data_dir.clone(), config.store.options());
     options.may_lack_end |= may_lack_end;
     match tokio::task::spawn_blocking(move || Store::open(&folder, options)).await? {
@@ -455,7 +455,7 @@ async fn open_store(config: &Config, may_lack_end: bool) -> anyhow::Result<Store
 }
 
 /// Makes everything durable.
-async fn close_store(store: &Arc<Store>, folder: &Path) -> anyhow::Result<()> {
+pub(crate) async fn close_store(store: &Arc<Store>, folder: &Path) -> anyhow::Result<()> {
     let store = store.clone();
     match tokio::task::spawn_blocking(move || store.close()).await? {
         Err(error) if error.is_full() => Err(no_room(&error.to_string(), folder)),

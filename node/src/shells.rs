@@ -7,6 +7,7 @@
 pub mod apart;
 pub mod ask;
 pub mod backend;
+pub mod backup;
 pub mod batches;
 pub mod cluster;
 pub mod deployments;

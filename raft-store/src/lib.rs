@@ -13,6 +13,7 @@ pub mod disk;
 mod group;
 mod keys;
 mod planted;
+mod refound;
 mod running_hash;
 mod snapshot;
 mod state;
@@ -31,7 +32,7 @@ pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
 pub use store::{Options, Store, StoreMetrics};
-pub use table::{Batch, Deferred, KeyRange, Tables, Value, checkpoint::CheckpointOptions};
+pub use table::{Batch, Deferred, KeyRange, Tables, Value, View, checkpoint::CheckpointOptions};
 pub use types::{Machine, Member, Payload, Types};
 pub use wal::{WalOptions, record::RECORD_BYTES_MAX};
 

@@ -39,7 +39,7 @@ use bytes::Bytes;
 use openraft::type_config::alias::{LogIdOf, StoredMembershipOf};
 
 pub use batch::Batch;
-pub(crate) use pin::View;
+pub use pin::View;
 pub use scan::Scan;
 
 use scan::Sought;

@@ -46,6 +46,7 @@ pub struct Config {
     pub ui: Ui,
     pub raft: Raft,
     pub store: Store,
+    pub backup: Backup,
     pub log: Log,
     /// Limits and switches under the names that users of the real server know.
     pub dynamic: BTreeMap<String, toml::Value>,
@@ -180,6 +181,17 @@ pub enum LogFormat {
     Json,
 }
 
+/// Backups that the cluster makes by itself.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Backup {
+    /// Where they go. Empty means that none are made.
+    pub folder: PathBuf,
+    pub every_seconds: u64,
+    /// So many backups of this cluster stay in the folder.
+    pub keep: usize,
+}
+
 /// One node of the cluster, as the others know it.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
@@ -204,6 +216,7 @@ impl Default for Config {
             ui: Ui::default(),
             raft: Raft::default(),
             store: Store::default(),
+            backup: Backup::default(),
             log: Log::default(),
             dynamic: BTreeMap::new(),
             peers: Vec::new(),
@@ -270,6 +283,12 @@ impl Default for Store {
     }
 }
 
+impl Default for Backup {
+    fn default() -> Self {
+        Self { folder: PathBuf::new(), every_seconds: 3_600, keep: 24 }
+    }
+}
+
 impl Default for Log {
     fn default() -> Self {
         Self { format: LogFormat::Text, level: "info".to_owned() }
@@ -312,6 +331,8 @@ impl Config {
         )?;
         require(self.store.cache_bytes >= 1 << 20, "store.cache_bytes", "must be at least 1 MiB")?;
         require(self.store.checkpoint_seconds > 0, "store.checkpoint_seconds", "must not be 0")?;
+        require(self.backup.every_seconds > 0, "backup.every_seconds", "must not be 0")?;
+        require(self.backup.keep > 0, "backup.keep", "must not be 0")?;
         require(self.peers.len() <= VOTERS_MAX, "peers", "must not be more than 7")?;
         let mut ids: Vec<u64> = self.peers.iter().map(|peer| peer.id).collect();
         ids.sort_unstable();

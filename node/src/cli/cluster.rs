@@ -5,6 +5,7 @@
 
 mod apart;
 mod members;
+mod recover;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -51,6 +52,8 @@ enum Command {
     Drain(members::Target),
     /// Let a drained node lead again.
     Resume(members::Target),
+    /// Make a new cluster of one stopped node, when the majority is gone for good. Writes may be lost.
+    Recover(recover::Options),
     /// Move the leadership of a shard.
     TransferLeader {
         #[arg(long)]
@@ -75,6 +78,7 @@ struct Answer {
 pub(super) fn run(options: Options) -> anyhow::Result<()> {
     runtime()?.block_on(async move {
         match options.command {
+            Command::Recover(options) => recover::run(options).await,
             Command::Init => init(&options.peer).await,
             Command::Status => status(&options.peer, options.json).await,
             Command::Members => members::list(&options.peer, options.json).await,
@@ -349,13 +353,13 @@ pub(super) async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
     Ok(answer?.into_inner())
 }
 
-async fn connect(
+pub(super) async fn connect(
     address: &str,
 ) -> anyhow::Result<proto::admin_client::AdminClient<tonic::transport::Channel>> {
     peer::admin_client(address).await.map_err(plain)
 }
 
-fn plain(status: tonic::Status) -> anyhow::Error {
+pub(super) fn plain(status: tonic::Status) -> anyhow::Error {
     anyhow::anyhow!("{}", status.message())
 }
 

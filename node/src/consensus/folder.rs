@@ -25,7 +25,7 @@ const IDENTITY_FILE: &str = "identity.json";
 const LOCK_FILE: &str = "node.lock";
 /// The form of all that is in the folder. It changes with that of any entry, row or file, since a node would otherwise
 /// take what an earlier build wrote for damage.
-const FORM: u32 = 5;
+pub const FORM: u32 = 5;
 /// Everything that the store keeps: what is set aside when it is damaged.
 const STORE_FOLDERS: [&str; 3] = ["log", "sorted", "tables"];
 
@@ -205,6 +205,22 @@ impl Folder {
             it.removed.extend(removed);
             it.others.retain(|node, _| *node != it.node_id && !it.removed.contains(node));
             it.other_starts.retain(|node, _| !it.removed.contains(node));
+        })
+    }
+
+    /// From now on no node runs on this folder, until it is [refounded](Self::refounded).
+    pub fn begin_refounding(&self) -> Result<(), Error> {
+        self.change(|identity| identity.refounding = true)
+    }
+
+    /// The folder is the only one of a new cluster.
+    pub fn refounded(&self, cluster_id: String, former: BTreeSet<u64>) -> Result<(), Error> {
+        self.change(|it| {
+            (it.cluster_id, it.initialized, it.recovering, it.refounding) =
+                (Some(cluster_id), true, None, false);
+            (it.others, it.other_starts) = Default::default();
+            it.removed.extend(former);
+            it.removed.remove(&it.node_id);
         })
     }
 

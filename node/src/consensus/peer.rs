@@ -18,6 +18,7 @@ use everlog_engine::base::time::Time;
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
@@ -74,6 +75,11 @@ pub fn not_applied(message: impl Into<String>) -> Status {
 #[tonic::async_trait]
 pub trait InternalHandler: Send + Sync + 'static {
     async fn handle(&self, from: u64, request: Bytes) -> Result<Bytes, Status>;
+
+    /// The bytes of a backup, made now.
+    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+        Err(Status::unimplemented("this node makes no backups"))
+    }
 }
 
 /// Answers public calls that other nodes forwarded. It gets the call as it came over the wire, marked
@@ -300,7 +306,7 @@ impl Peers {
         Installed(self.clone())
     }
 
-    fn handlers(&self) -> Result<Handlers, Status> {
+    pub(crate) fn handlers(&self) -> Result<Handlers, Status> {
         let handlers = self.inner.handlers.read().unwrap_or_else(PoisonError::into_inner).clone();
         handlers.ok_or_else(|| not_applied("this node is still starting, or about to stop"))
     }

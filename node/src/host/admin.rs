@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use everlog_proto::cluster as proto;
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -175,6 +176,16 @@ impl proto::admin_server::Admin for Admin {
             groups.push(proto::GroupHash { group: group.id(), applied_index, hash });
         }
         Ok(Response::new(proto::HashesReply { groups }))
+    }
+
+    type BackupStream = BoxStream<'static, Result<proto::BackupChunk, Status>>;
+
+    async fn backup(
+        &self,
+        _request: Request<proto::BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        let chunks = self.peers.handlers()?.internal.backup().await?;
+        Ok(Response::new(chunks.map_ok(|data| proto::BackupChunk { data }).boxed()))
     }
 
     async fn ask(

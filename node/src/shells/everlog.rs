@@ -8,7 +8,7 @@ use std::sync::{
 use bytes::Bytes;
 use everlog_engine::base::time::DURATION_MAX;
 use everlog_raft_store::Machine;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, stream::BoxStream};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
@@ -19,7 +19,7 @@ use crate::{
     host::{Application, Node, Services},
     shells::{
         backend::NodeBackend,
-        batches,
+        backup, batches,
         cluster::{self, Founding},
         deployments,
         machine::{ClusterView, StateMachine},
@@ -129,6 +129,7 @@ impl Application for Everlog {
                 tokio::spawn(deployments::watch_drainage(router.clone(), dynamic.drainage())),
             ),
             ("what follows the list of members", tokio::spawn(members::follow(router.clone(), node.clone()))),
+            ("what makes backups", tokio::spawn(backup::keep_making(router.clone(), node.clone()))),
             ("what carries out batches", tokio::spawn(batches::carry_out(router.clone()))),
             (
                 "what empties deleted namespaces",
@@ -264,6 +265,10 @@ struct Answers {
 
 #[tonic::async_trait]
 impl InternalHandler for Answers {
+    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+        backup::stream(&self.router).await
+    }
+
     async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
         let request =
             NodeMessage::decode(&request).map_err(|error| Status::invalid_argument(error.to_string()))?;

@@ -152,6 +152,15 @@ pub enum NodeMessage {
     },
     /// A request about the members, for any node.
     Members(members::Asked),
+    /// Answered with the shard's commit index, when its leader has confirmed that it leads.
+    Committed {
+        shard: u16,
+    },
+    /// The shard proposes nothing for so long, whatever it was told before.
+    Hold {
+        shard: u16,
+        millis: u16,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

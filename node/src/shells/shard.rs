@@ -66,6 +66,8 @@ enum Message {
     QueuesMoved,
     /// The clock has jumped.
     Look,
+    /// No turn ends before this moment.
+    Hold(Instant),
     IsBusy {
         reply: oneshot::Sender<bool>,
     },
@@ -131,6 +133,12 @@ impl ShardHandle {
         let _ = self.inbox.try_send(Message::Look);
     }
 
+    /// Lets the shard propose nothing for so long. Requests wait meanwhile.
+    pub fn hold(&self, length: Duration) {
+        // A hold ends by itself, and whoever asks for one checks that it had its effect.
+        let _ = self.inbox.try_send(Message::Hold(Instant::now() + length));
+    }
+
     /// Whether anything is under way that the tables do not tell of.
     pub async fn is_busy(&self) -> bool {
         let (reply, answer) = oneshot::channel();
@@ -178,6 +186,7 @@ pub fn start(context: Environment) -> ShardHandle {
         barriers: FuturesUnordered::new(),
         asks: FuturesUnordered::new(),
         recovering: false,
+        held_until: None,
     };
     tokio::spawn(shell.run(inbox));
     handle
@@ -194,6 +203,7 @@ struct Shell {
     /// Questions of schedules that are not answered yet.
     asks: FuturesUnordered<futures::future::BoxFuture<'static, (u64, Asked)>>,
     recovering: bool,
+    held_until: Option<Instant>,
 }
 
 /// A future with the number under which the shard knows it.
@@ -222,7 +232,7 @@ impl Shell {
         let alarm = tokio::time::sleep(IDLE_WAKE);
         tokio::pin!(alarm);
         loop {
-            let wake = Instant::now() + self.until_wake();
+            let wake = self.held_until.unwrap_or_else(|| Instant::now() + self.until_wake());
             if wake < alarm.deadline() || alarm.is_elapsed() {
                 alarm.as_mut().reset(wake);
             }
@@ -293,6 +303,10 @@ impl Shell {
                     Message::NoRoom(refusal) => Input::NoRoom(refusal),
                     Message::QueuesMoved => Input::QueuesMoved,
                     Message::Look => continue,
+                    Message::Hold(until) => {
+                        self.held_until = Some(until);
+                        continue;
+                    }
                     Message::IsBusy { reply } => {
                         // Who has gone away does not skip time either.
                         let _ = reply.send(self.shard.is_busy());
@@ -301,7 +315,10 @@ impl Shell {
                 };
                 self.shard.handle(self.context.clock.time(), input, &self.context.world);
             }
-            self.end_turn();
+            self.held_until.take_if(|until| *until <= Instant::now());
+            if self.held_until.is_none() {
+                self.end_turn();
+            }
         }
     }
 

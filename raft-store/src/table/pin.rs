@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{
-    Frozen, KeyRange, Tables, Value,
+    Frozen, KeyRange, Mark, Marks, Tables, Value,
     merge::Merge,
     scan::{Left, Stored},
     sstable::SsTable,
@@ -63,21 +63,22 @@ impl Pins {
 
 impl Tables {
     /// The rows as they are now, to be read at leisure.
-    pub(crate) fn pin(&self) -> View {
+    pub fn pin(&self) -> View {
         let pin = Arc::new(Pin { is_revoked: AtomicBool::new(false), last_read: Mutex::new(Instant::now()) });
         // Whatever moves from here on is in a layer that is kept.
         self.shared.checkpoints.pins.lock().push(Arc::downgrade(&pin));
         let mut layers = self.layers_mut();
         layers.freeze();
-        let (frozen, sorted) = (layers.frozen.clone(), layers.sorted.clone());
+        let (frozen, sorted, marks) = (layers.frozen.clone(), layers.sorted.clone(), layers.marks.clone());
         drop(layers);
         self.shared.checkpoints.frozen();
-        View { tables: self.clone(), frozen, sorted, pin }
+        View { tables: self.clone(), frozen, sorted, marks, pin }
     }
 }
 
 /// The rows of one moment.
-pub(crate) struct View {
+pub struct View {
+    marks: Marks,
     tables: Tables,
     frozen: Vec<Arc<Frozen>>,
     sorted: Arc<Vec<Arc<SsTable>>>,
@@ -85,8 +86,13 @@ pub(crate) struct View {
 }
 
 impl View {
+    /// The index up to which the rows of a group reflect its log.
+    pub fn applied(&self, group: u64) -> Option<u64> {
+        self.marks.get(&group).and_then(Mark::index)
+    }
+
     /// Gives all rows of a range to `row`, in order.
-    pub(crate) fn read<E: From<Error>>(
+    pub fn read<E: From<Error>>(
         &self,
         range: &KeyRange,
         mut row: impl FnMut(Vec<u8>, Value) -> Result<(), E>,

@@ -57,6 +57,11 @@ pub const FEATURES: &[&dyn Feature] = &[
 
 /// The queue of all workflows and activities of the mix.
 pub const QUEUE: &str = "mix";
+/// Settings that the mix needs: versions are looked at soon, and often.
+pub const SETTINGS: [&str; 2] = [
+    "dynamic.\"matching.wv.VersionDrainageStatusVisibilityGracePeriod\"='1s'",
+    "dynamic.\"matching.wv.VersionDrainageStatusRefreshInterval\"='1s'",
+];
 const CLIENT_PAUSE: Duration = Duration::from_millis(400);
 /// Pollers of each kind at each node.
 const POLLERS: usize = 4;
@@ -89,12 +94,18 @@ impl Mix {
     }
 
     /// Lets every client finish its round, waits until every workflow has ended, and judges.
-    pub async fn conclude(mut self) -> Result<()> {
+    pub async fn conclude(self) -> Result<()> {
+        self.conclude_after(async { Ok(()) }).await
+    }
+
+    /// The same, with something that happens when the clients have finished, while the workers go on.
+    pub async fn conclude_after(mut self, meanwhile: impl Future<Output = Result<()>>) -> Result<()> {
         self.stop.send_replace(true);
         let mut expected = Vec::new();
         while let Some(client) = self.clients.join_next().await {
             expected.extend(client??);
         }
+        meanwhile.await?;
         let verdict = verdict::judge(&self.api, &self.prefix, &expected).await;
         self.workers.kill().await;
         verdict

@@ -11,18 +11,13 @@ use anyhow::{Context, Result};
 use everlog_cluster_tests::{
     api::Api,
     cluster::{Cluster, admin},
-    mix::Mix,
+    mix::{Mix, SETTINGS},
 };
 
 const LENGTH_SECONDS: u64 = 30;
 const KILL_EVERY: Duration = Duration::from_secs(3);
 /// How long a node that was killed stays away.
 const AWAY: Duration = Duration::from_millis(500);
-/// Versions are looked at soon, and often.
-const SETTINGS: [&str; 2] = [
-    "dynamic.\"matching.wv.VersionDrainageStatusVisibilityGracePeriod\"='1s'",
-    "dynamic.\"matching.wv.VersionDrainageStatusRefreshInterval\"='1s'",
-];
 const CALM_LENGTH: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

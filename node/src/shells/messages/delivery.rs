@@ -11,7 +11,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 use super::{HandedOut, NodeMessage, NodeReply};
 use crate::shells::{
-    apart, ask, batches, cluster, deployments, history, list, members, messenger, nexus,
+    apart, ask, backup, batches, cluster, deployments, history, list, members, messenger, nexus,
     router::{Place, Router},
     workers,
 };
@@ -178,6 +178,15 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
             },
             NodeMessage::Members(asked) => {
                 members::answer(router, asked).await.unwrap_or_else(NodeReply::Reject)
+            }
+            NodeMessage::Committed { shard } => {
+                backup::committed_here(router, shard).await.map_or_else(NodeReply::Reject, NodeReply::Index)
+            }
+            NodeMessage::Hold { shard, millis } => {
+                if let Some(shard) = router.shard(shard) {
+                    shard.hold(Duration::from_millis(millis.into()));
+                }
+                NodeReply::Done
             }
             NodeMessage::Workers(asked) => NodeReply::Workers(workers::part_here(router, &asked)),
             NodeMessage::Nexus(dispatch) => NodeReply::Nexus(nexus::here(router, dispatch).await),

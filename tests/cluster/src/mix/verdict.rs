@@ -317,7 +317,7 @@ fn told(expected: &Expected, answer: Result<Vec<HistoryEvent>, Status>) -> Resul
 }
 
 /// The ids of all workflows that begin so.
-async fn list(api: &Api, prefix: &str) -> Result<BTreeSet<String>> {
+pub async fn list(api: &Api, prefix: &str) -> Result<BTreeSet<String>> {
     let mut ids = BTreeSet::new();
     let mut next_page_token = Vec::new();
     loop {

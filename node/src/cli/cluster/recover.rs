@@ -1,0 +1,60 @@
+//! `everlog cluster recover`: the last resort when the majority is gone for good.
+
+use anyhow::{Result, ensure};
+use clap::Args;
+
+use super::{ask, list};
+use crate::{
+    cli::{join, server::NodeOptions},
+    consensus::folder::{Folder, Origin},
+    shells::backup::restore,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct Options {
+    #[command(flatten)]
+    node: NodeOptions,
+    /// Do it. Without this flag the command only says what it would do.
+    #[arg(long)]
+    confirm: bool,
+}
+
+pub(super) async fn run(options: Options) -> Result<()> {
+    let config = join::numbered(options.node.load()?)?;
+    let (me, data) = (config.node_id, &config.data_dir);
+    ensure!(
+        Folder::origin(data)? != Origin::None,
+        "the data folder {} belongs to no cluster",
+        data.display()
+    );
+    let folder = Folder::open(data, me, config.raft.shards)?;
+    ensure!(folder.initialized(), "the data folder {} was never complete", data.display());
+    let others = folder.others(&config);
+    let answers = futures::future::join_all(others.values().map(|address| ask(address))).await;
+    let ours =
+        answers.iter().flatten().filter(|status| folder.cluster_id().as_ref() == Some(&status.cluster_id));
+    let running: Vec<u64> = ours.map(|status| status.node_id).collect();
+    ensure!(
+        running.is_empty(),
+        "other nodes still run: {}. If they are a majority with this one, start it again; if not, stop them",
+        list(&running)
+    );
+    say!("Node {me} becomes the only node of a new cluster. It gives up {} other nodes.", others.len());
+    say!(
+        "- Acknowledged writes that had not reached this node are lost, and their activities may run again."
+    );
+    say!("- Shards may end at different moments: a workflow may wait for a child that is lost.");
+    say!(
+        "- The other nodes must never start with their old folders: together they would be a second cluster."
+    );
+    if let Some(why) = folder.recovering() {
+        say!("- This node may lack much more: {why}.");
+    }
+    ensure!(options.confirm, "nothing was changed; keep a copy of the folder, and repeat with --confirm");
+    restore::recover(&config, &folder).await?;
+    say!(
+        "Done. Start this node as before, and the others with empty folders and `--join {}`.",
+        config.me().peer
+    );
+    Ok(())
+}
