@@ -5,7 +5,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import WorkflowExecution
-from temporalio.api.enums.v1 import WorkflowExecutionStatus
+from temporalio.api.enums.v1 import EventType, PendingActivityState, WorkflowExecutionStatus
 from temporalio.api.query.v1 import WorkflowQuery
 from temporalio.api.workflowservice.v1 import (
     DescribeWorkflowExecutionRequest,
@@ -18,6 +18,8 @@ from ..case import case, equal, until
 
 SOON = timedelta(seconds=30)
 PAUSED = WorkflowExecutionStatus.WORKFLOW_EXECUTION_STATUS_PAUSED
+STARTED = PendingActivityState.PENDING_ACTIVITY_STATE_STARTED
+EVENTS_OF_TWO_STEPS = 16
 # Longer than anything that goes on takes.
 A_WHILE_SECONDS = 1
 
@@ -64,11 +66,26 @@ async def unpause(env, handle):
     await env.client.workflow_service.unpause_workflow_execution(request)
 
 
-async def has_counted(handle):
+async def has_counted(env, handle):
+    """Asks no query: the SDK drops a task that arrives together with one while it evicts the run."""
+
     async def some():
-        return await handle.query(Counts.so_far) > 1
+        return await history_length(env, handle) > EVENTS_OF_TWO_STEPS
 
     await until(some, "some progress")
+
+
+async def has_come_to_rest(env, handle):
+    """What was on its way when the pause came has ended: a task, an activity, a timer."""
+
+    async def rests():
+        state = await described(env, handle)
+        works = state.HasField("pending_workflow_task") or any(it.state == STARTED for it in state.pending_activities)
+        kinds = [event.event_type for event in (await handle.fetch_history()).events]
+        sleeps = kinds.count(EventType.EVENT_TYPE_TIMER_STARTED) > kinds.count(EventType.EVENT_TYPE_TIMER_FIRED)
+        return not works and not sleeps
+
+    await until(rests, "the end of what was on its way")
 
 
 async def described(env, handle):
@@ -92,11 +109,10 @@ async def history_length(env, handle):
 async def holds_still(env, by_activities):
     async with env.worker([Counts], [count]):
         handle = await env.start(Counts.run, by_activities)
-        await has_counted(handle)
+        await has_counted(env, handle)
         await pause(env, handle)
         equal((await described(env, handle)).workflow_extended_info.pause_info.reason, "lunch")
-        # What was on its way comes to its end.
-        await asyncio.sleep(A_WHILE_SECONDS)
+        await has_come_to_rest(env, handle)
         length = await history_length(env, handle)
         equal((await queried(env, handle)).query_rejected.status, PAUSED)
         await asyncio.sleep(A_WHILE_SECONDS)
