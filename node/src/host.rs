@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use everlog_raft_store::{Error as StoreError, Machine, Store, Trouble};
 use futures::future::BoxFuture;
+use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tonic::service::Routes;
@@ -134,6 +135,9 @@ pub async fn run(
     let clock = application.clock();
     let metrics = Metrics::new();
     let health = Health::default();
+    health.report(&metrics);
+    let build = metrics.add("everlog_build_info", "The version of this node", Family::<_, Gauge>::default());
+    build.get_or_create(&[("version", env!("CARGO_PKG_VERSION"))]).set(1);
     let serving = Arc::new(AtomicBool::new(false));
     let serves = serving.clone();
     // Asked from the first moment: the port of the checks is open before there is anything to check.
@@ -232,7 +236,8 @@ pub async fn run(
 
     let services = application.start(node.clone())?;
     let _installed = peers.install(services.handlers);
-    let connections = api_port.listen(shares.api, &figures)?;
+    let age = Duration::from_secs(config.api.connection_age_seconds.into());
+    let connections = api_port.listen(shares.api, &figures)?.with_age(age);
     let api_server =
         api::serve(connections, services.api, health.clone(), stopping.clone(), api_closed.clone());
     let api_server = tokio::spawn(api_server);

@@ -18,6 +18,7 @@ pub mod machine;
 pub mod members;
 pub mod messages;
 pub mod messenger;
+pub mod metrics;
 pub mod nexus;
 pub mod queue;
 pub mod router;

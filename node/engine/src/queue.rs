@@ -45,7 +45,7 @@ use crate::{
 
 pub use self::{
     config::Config,
-    map::{Description, Queues},
+    map::{BacklogStats, Description, Queues},
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
     task::{Task, TaskKey},
 };

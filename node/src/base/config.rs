@@ -68,6 +68,8 @@ pub struct Api {
     /// So many connections are taken, on each of the two ports. 0 means a share of the files that the process may
     /// open, here and for the other ports.
     pub connections_max: usize,
+    /// A client is asked to connect anew after about so long, so that clients spread over the nodes again. 0 never.
+    pub connection_age_seconds: u32,
 }
 
 /// The port where nodes talk to each other and operators talk to a node.
@@ -227,7 +229,13 @@ impl Default for Config {
 impl Default for Api {
     fn default() -> Self {
         let listen = SocketAddr::from(([127, 0, 0, 1], 7233));
-        Self { listen, http_listen: None, advertise: String::new(), connections_max: 0 }
+        Self {
+            listen,
+            http_listen: None,
+            advertise: String::new(),
+            connections_max: 0,
+            connection_age_seconds: 300,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! A figure that changes with every event is counted where the event happens; a figure that merely
 //! describes a state (who leads, how far a group has applied) is read when somebody asks, by the
 //! functions given to [`Metrics::on_scrape`], so it costs nothing between two readings. Names are the
-//! real server's where the meaning is equal; labels never hold an id that users choose.
+//! real server's where the meaning is equal; labels never hold the id of a workflow.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +15,7 @@ use prometheus_client::metrics::{
     gauge::Gauge,
     histogram::{Histogram, exponential_buckets},
 };
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Metric, Registry};
 
 mod http;
 pub mod store;
@@ -144,8 +144,40 @@ impl Metrics {
             text.clear();
             let _ = writeln!(text, "# {error}");
         }
-        text
+        classic(&text)
     }
+
+    /// Registers a figure, and returns it.
+    pub fn add<M: Metric + Clone>(&self, name: &str, help: &str, figure: M) -> M {
+        self.register(|registry| registry.register(name, help, figure.clone()));
+        figure
+    }
+}
+
+/// Counters whose names begin so are ours, and end with `_total`. The others are the real server's, and do not.
+const OWN_PREFIXES: [&str; 3] = ["everlog_", "raft_", "store_"];
+
+/// OpenMetrics text in Prometheus' classic form, in which a counter may have any name.
+fn classic(open_metrics: &str) -> String {
+    let mut text = String::with_capacity(open_metrics.len());
+    let (mut help, mut counter) = ("", None);
+    for line in open_metrics.lines() {
+        let words = |prefix| line.strip_prefix(prefix).and_then(|rest: &str| rest.split_once(' '));
+        if let Some((_, words)) = words("# HELP ") {
+            help = words;
+        } else if let Some((name, kind)) = words("# TYPE ") {
+            let is_own = OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+            let suffix = if kind == "counter" && is_own { "_total" } else { "" };
+            counter = (kind == "counter" && !is_own).then_some(name);
+            let _ = writeln!(text, "# HELP {name}{suffix} {help}\n# TYPE {name}{suffix} {kind}");
+        } else {
+            let renamed =
+                counter.and_then(|name| Some((name, line.strip_prefix(name)?.strip_prefix("_total")?)));
+            let (name, rest) = renamed.unwrap_or(("", line));
+            let _ = writeln!(text, "{name}{rest}");
+        }
+    }
+    text
 }
 
 impl Default for Metrics {
@@ -197,9 +229,16 @@ impl RaftMetrics {
     }
 }
 
-/// A histogram of durations from 50 microseconds to about 26 seconds, in seconds.
-pub fn seconds_histogram() -> Histogram {
-    Histogram::new(exponential_buckets(0.000_05, 2.0, 20))
+/// Histograms of durations, by their labels.
+pub type Durations<L> = Family<L, Histogram, fn() -> Histogram>;
+
+pub fn durations<L: Clone + Eq + std::hash::Hash>() -> Durations<L> {
+    Family::new_with_constructor(seconds_histogram)
+}
+
+/// A histogram of durations from 50 microseconds to about 105 seconds, in seconds.
+fn seconds_histogram() -> Histogram {
+    Histogram::new(exponential_buckets(0.000_05, 2.0, 22))
 }
 
 #[cfg(test)]
@@ -220,5 +259,6 @@ mod tests {
         assert!(text.contains("raft_term{shard=\"3\"} 7"), "{text}");
         assert!(text.contains("everlog_rounds_waited_total{kind=\"start\"} 2"), "{text}");
         assert!(text.contains("everlog_log_entries_total 5"), "{text}");
+        assert!(text.contains("# TYPE everlog_log_entries_total counter"), "{text}");
     }
 }

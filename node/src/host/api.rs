@@ -142,6 +142,29 @@ mod tests {
     use crate::host::port::Port;
 
     #[tokio::test]
+    async fn an_old_connection_is_replaced_and_its_calls_go_on() {
+        let (port, metrics) =
+            (Port::take("api", ([127, 0, 0, 1], 0).into()).expect("a port"), Metrics::new());
+        let endpoint = crate::consensus::peer::endpoint(&port.address().to_string()).expect("an address");
+        let connections =
+            port.listen(10, &Figures::new(&metrics)).expect("it listens").with_age(Duration::from_secs(2));
+        let (health, (_running, stop)) = (Health::default(), watch::channel(false));
+        tokio::spawn(serve(connections, Routes::default(), health.clone(), stop.clone(), stop));
+        let mut client = HealthClient::new(endpoint.connect_lazy());
+        let mut news = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
+        let replaced = async {
+            while !metrics.text().contains("everlog_connections{port=\"api\"} 2") {
+                tokio::time::sleep(HEALTH_EVERY).await;
+                // A call that meets the end of the connection is its client's to repeat.
+                let _ = client.check(HealthCheckRequest::default()).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), replaced).await.expect("a second connection");
+        health.check("ready", || Err(String::new()));
+        while news.message().await.expect("lives").expect("a status").status != 2 {}
+    }
+
+    #[tokio::test]
     async fn large_metadata_concerns_one_call_only() {
         let port = Port::take("api", ([127, 0, 0, 1], 0).into()).expect("a port");
         let address = port.address();

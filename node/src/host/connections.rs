@@ -63,6 +63,7 @@ const SAID_EVERY: Duration = Duration::from_secs(10);
 
 /// One port that is listened on, and its places.
 pub(super) struct Connections {
+    age: Duration,
     listener: TcpListener,
     places: Arc<Places>,
 }
@@ -70,6 +71,7 @@ pub(super) struct Connections {
 /// What a connection is served with.
 #[derive(Clone)]
 struct Serving<Answer> {
+    age: Duration,
     http: Builder<TokioExecutor>,
     answer: Answer,
     places: Arc<Places>,
@@ -151,7 +153,12 @@ impl Connections {
         };
         let places = Arc::new(places);
         figures.report(places.clone());
-        Self { listener, places }
+        Self { listener, places, age: Duration::ZERO }
+    }
+
+    /// Asks callers to connect anew after about so long. Zero means never.
+    pub(super) fn with_age(self, age: Duration) -> Self {
+        Self { age, ..self }
     }
 
     /// Answers what comes until `stop` becomes true, and returns when all that had come by then is answered. Who finds
@@ -168,11 +175,11 @@ impl Connections {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
-        let Self { listener, places } = self;
+        let Self { listener, places, age } = self;
         let refusing = move |_: Request<Incoming>| ready(Ok::<_, Infallible>(refusal()));
         let refusing =
-            Serving { http: http.clone(), answer: refusing, places: places.clone(), stop: stop.clone() };
-        let serving = Serving { http, answer, places: places.clone(), stop: stop.clone() };
+            Serving { http: http.clone(), age, answer: refusing, places: places.clone(), stop: stop.clone() };
+        let serving = Serving { http, answer, age, places: places.clone(), stop: stop.clone() };
         for number in 0.. {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -234,11 +241,19 @@ where
     }
 
     async fn run(self, socket: TcpStream, from: SocketAddr) {
-        let Self { http, answer, places, mut stop } = self;
+        let Self { http, answer, places, mut stop, age } = self;
+        // Callers that came together do not all leave together.
+        let age = age + age * u32::from(from.port() % 20) / 100;
+        let is_over = async {
+            tokio::select! {
+                () = risen(&mut stop) => {}
+                () = sleep(age), if !age.is_zero() => {}
+            }
+        };
         let mut connection = pin!(http.serve_connection(TokioIo::new(socket), service_fn(answer)));
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = risen(&mut stop) => {
+            () = is_over => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }

@@ -81,11 +81,8 @@ pub async fn watch(
     peers: Peers,
     metrics: &Metrics,
 ) {
-    let gauge = |name: &str, help: &str| {
-        let gauge = Gauge::<i64>::default();
-        metrics.register(|registry| registry.register(name, help, gauge.clone()));
-        gauge
-    };
+    let gauge = |name: &str, help: &str| metrics.add(name, help, <Gauge>::default());
+    let size = gauge("disk_size_bytes", "Bytes of the disk of the data folder");
     let free = gauge("disk_free_bytes", "Bytes that are free on the disk of the data folder");
     let refusing = gauge("refusing_new_work", "1 while new work is refused, since the disks are nearly full");
     loop {
@@ -94,6 +91,7 @@ pub async fn watch(
         match tokio::task::spawn_blocking(move || Space::of(&looked_at)).await {
             Ok(Ok(space)) => {
                 free.set(space.free as i64);
+                size.set(space.all as i64);
                 let is_short = space.is_short(kept_bytes, was_short);
                 disk_space.inner.is_short_here.store(is_short, Ordering::Relaxed);
                 if is_short && !was_short {

@@ -44,6 +44,8 @@ use nexus::NexusRequests;
 const INBOX_MAX: usize = 64 * 1024;
 /// Offers and takes on their way to other nodes.
 const REMOTE_CALLS_MAX: usize = 4096;
+/// How often the figures of backlogs are renewed.
+const REPORT_EVERY: Duration = Duration::from_secs(5);
 const IDLE_WAKE: Duration = Duration::from_secs(60);
 
 /// What a poll came to.
@@ -273,6 +275,8 @@ impl Shell {
         let mut cluster = self.router.cluster().clone();
         let mut settings = Arc::default();
         let mut is_followed = true;
+        let mut report = tokio::time::interval(REPORT_EVERY);
+        report.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let wake = match self.queues.wake_at() {
                 Time::NEVER => IDLE_WAKE,
@@ -287,6 +291,7 @@ impl Shell {
                     Some(message) => self.handle(message),
                     None => return,
                 },
+                _ = report.tick() => self.report(),
                 Ok(()) = deployments.changed() => self.place_anew(),
                 () = &mut alarm => self.queues.expire(self.clock.time()),
                 changed = cluster.changed(), if is_followed => is_followed = changed.is_ok(),
@@ -305,11 +310,21 @@ impl Shell {
         }
     }
 
+    fn report(&self) {
+        self.router.work_metrics().set_backlogs(self.queues.backlogs(self.clock.time()).collect());
+    }
+
     fn handle(&mut self, message: Message) {
         let now = self.clock.time();
         match message {
             Message::Offer { key, task } => match self.place(&key, &task) {
-                Some(version) => self.queues.offer(now, &QueueKey { version, ..key }, task),
+                Some(version) => {
+                    let key = QueueKey { version, ..key };
+                    if key.kind != QueueKind::Sticky && !self.queues.is_polled(now, &key) {
+                        self.router.work_metrics().task_unpolled(key.kind);
+                    }
+                    self.queues.offer(now, &key, task);
+                }
                 None => self.refuse(task, Refusal::NoPoller),
             },
             Message::Poll { key, poller, reply } => {
@@ -396,7 +411,12 @@ impl Shell {
         let router = self.router.clone();
         let back = self.back.clone();
         tokio::spawn(async move {
-            let message = match take(&router, matched.take(routed(&router, &matched))).await {
+            let taken = take(&router, matched.take(routed(&router, &matched))).await;
+            if let Ok(Some(_)) = &taken {
+                let waited = router.clock().time().since(matched.task.queued_at);
+                router.work_metrics().task_started(matched.queue.kind, waited);
+            }
+            let message = match taken {
                 Ok(Some(task)) => Message::Taken {
                     id: matched.poller.id,
                     task: Box::new(task),

@@ -28,6 +28,7 @@ use crate::{
         deployments::Deployments,
         machine::{ClusterView, StateMachine},
         messages::{NodeMessage, NodeReply},
+        metrics::WorkMetrics,
         queue::{LocalQueues, QueuesHandle},
         shard::ShardHandle,
         workers::WorkerRegistry,
@@ -63,6 +64,7 @@ struct Inner {
     cluster: ClusterView,
     clock: Clock,
     metrics: Metrics,
+    work_metrics: WorkMetrics,
     shards: OnceLock<Vec<ShardHandle>>,
     queues: OnceLock<LocalQueues>,
     workers: WorkerRegistry,
@@ -84,6 +86,7 @@ impl Router {
     ) -> Router {
         let (shards, queues, cluster_changes) = (OnceLock::new(), OnceLock::new(), Default::default());
         let workers = WorkerRegistry::default();
+        let work_metrics = WorkMetrics::new(&metrics, machine.cluster());
         let (cluster, deployments, register) = (machine.cluster(), machine.deployments(), machine.register());
         Router {
             inner: Arc::new(Inner {
@@ -94,6 +97,7 @@ impl Router {
                 cluster,
                 clock,
                 metrics,
+                work_metrics,
                 shards,
                 queues,
                 workers,
@@ -120,6 +124,10 @@ impl Router {
 
     pub fn metrics(&self) -> &Metrics {
         &self.inner.metrics
+    }
+
+    pub fn work_metrics(&self) -> &WorkMetrics {
+        &self.inner.work_metrics
     }
 
     pub fn cluster_changes(&self) -> &tokio::sync::Mutex<()> {

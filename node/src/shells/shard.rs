@@ -8,13 +8,10 @@ mod world;
 
 use std::{
     collections::BTreeMap,
-    future::Future,
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 
@@ -36,8 +33,8 @@ pub use world::{LimitsOf, NodeWorld};
 
 use crate::{
     base::{clock::Clock, metrics::Metrics},
-    consensus::raft::{Group, Proposal, ProposeError},
-    shells::{messenger::Messenger, queue::QueuesHandle, router::Router},
+    consensus::raft::{Applied, Group, ProposeError},
+    shells::{messenger::Messenger, metrics::Ends, queue::QueuesHandle, router::Router},
 };
 
 /// Messages that may wait for one shard; more are refused.
@@ -196,7 +193,7 @@ struct Shell {
     shard: Shard,
     context: Environment,
     calls: BTreeMap<Call, oneshot::Sender<Result<Reply, Reject>>>,
-    proposals: FuturesOrdered<Numbered<Proposal>>,
+    proposals: FuturesOrdered<futures::future::BoxFuture<'static, (u64, Result<Applied, ProposeError>)>>,
     reads: FuturesUnordered<futures::future::BoxFuture<'static, (u64, bool)>>,
     /// Barriers behind a lost proposal: the term, and whether it is settled.
     barriers: FuturesUnordered<futures::future::BoxFuture<'static, (u64, bool)>>,
@@ -204,21 +201,6 @@ struct Shell {
     asks: FuturesUnordered<futures::future::BoxFuture<'static, (u64, Asked)>>,
     recovering: bool,
     held_until: Option<Instant>,
-}
-
-/// A future with the number under which the shard knows it.
-struct Numbered<F> {
-    number: u64,
-    future: Pin<Box<F>>,
-}
-
-impl<F: Future> Future for Numbered<F> {
-    type Output = (u64, F::Output);
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let number = self.number;
-        self.future.as_mut().poll(context).map(|output| (number, output))
-    }
 }
 
 impl Shell {
@@ -338,11 +320,7 @@ impl Shell {
         }
     }
 
-    fn proposal_ended(
-        &mut self,
-        proposal: u64,
-        outcome: Result<crate::consensus::raft::Applied, ProposeError>,
-    ) {
+    fn proposal_ended(&mut self, proposal: u64, outcome: Result<Applied, ProposeError>) {
         match outcome {
             Ok(_) => self.input(Input::Committed { proposal }),
             Err(error) => {
@@ -421,10 +399,15 @@ impl Shell {
         }
         self.context.metrics.log_entries(1);
         entry.at = self.context.clock.time();
+        let (router, ends, began) = (self.context.router.clone(), Ends::of(&entry), Instant::now());
         let bytes = entry.encode().into();
         let payload = Payload { bytes, prepared: Some(Arc::new(entry)) };
-        let future = Box::pin(self.context.group.propose(term, payload));
-        self.proposals.push_back(Numbered { number: proposal, future });
+        let outcome = self.context.group.propose(term, payload);
+        self.proposals.push_back(Box::pin(async move {
+            let outcome = outcome.await;
+            router.work_metrics().proposed(began.elapsed(), outcome.is_ok().then_some(ends));
+            (proposal, outcome)
+        }));
     }
 
     fn offer(&self, offer: Offer) {

@@ -34,6 +34,16 @@ struct Entry {
     wake: Time,
 }
 
+/// The tasks that wait in one queue.
+#[derive(Clone, Debug)]
+pub struct BacklogStats {
+    pub queue: QueueKey,
+    pub tasks: usize,
+    /// Of the oldest one.
+    pub age: std::time::Duration,
+    pub is_polled: bool,
+}
+
 /// What DescribeTaskQueue tells of one queue.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Description {
@@ -187,6 +197,25 @@ impl Queues {
         let first = key.of_version(None);
         let versions = self.queues.range(first..).take_while(|(other, _)| other.is_one_with(key));
         versions.map(|(_, entry)| entry.queue.describe(now)).reduce(Description::and)
+    }
+
+    /// The queues in which tasks wait, but for those of single workers.
+    pub fn backlogs(&self, now: Time) -> impl Iterator<Item = BacklogStats> {
+        let shared = self.queues.iter().filter(|(key, _)| key.kind != super::QueueKind::Sticky);
+        shared.filter_map(move |(key, Entry { queue, .. })| {
+            let (tasks, oldest) = queue.backlog.stats(None);
+            Some(BacklogStats {
+                age: now.since(oldest?),
+                queue: key.clone(),
+                tasks,
+                is_polled: queue.was_polled(now),
+            })
+        })
+    }
+
+    /// Whether a worker has polled the queue lately.
+    pub fn is_polled(&self, now: Time, key: &QueueKey) -> bool {
+        self.queues.get(key).is_some_and(|entry| entry.queue.was_polled(now))
     }
 
     /// Where tasks belong has changed: `place` says of each task in which version's queue it may wait, or

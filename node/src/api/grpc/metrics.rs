@@ -2,67 +2,69 @@
 
 use std::time::Duration;
 
-use prometheus_client::{
-    encoding::EncodeLabelSet,
-    metrics::{counter::Counter, family::Family, histogram::Histogram},
-    registry::Unit,
-};
+use prometheus_client::metrics::{counter::Counter, family::Family};
 
 use crate::api::Observer;
-use crate::base::metrics::{Metrics, seconds_histogram};
+use crate::base::metrics::{Durations, Metrics, durations};
 
-/// Counts and times the calls of one node. Labels are methods and codes, never what users chose.
+type Labels<const N: usize> = [(&'static str, &'static str); N];
+
+const SERVICE: (&str, &str) = ("service_name", "frontend");
+
+/// Counters of errors, each with its gRPC codes. The first one has the faults of the server.
+const ERRORS: [(&str, &[&str]); 6] = [
+    ("service_errors", &["internal", "unavailable", "unknown", "data_loss"]),
+    ("service_errors_invalid_argument", &["invalid_argument"]),
+    ("service_errors_entity_not_found", &["not_found"]),
+    ("service_errors_execution_already_started", &["already_exists"]),
+    ("service_errors_resource_exhausted", &["resource_exhausted"]),
+    ("service_errors_context_timeout", &["deadline_exceeded"]),
+];
+
+/// Counts and times the calls that clients make to one node. Labels are methods and codes, never what users chose.
 pub struct ApiMetrics {
-    requests: Family<Operation, Counter>,
-    latency: Family<Operation, Histogram, fn() -> Histogram>,
-    errors: Family<OperationError, Counter>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Operation {
-    operation: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OperationError {
-    operation: &'static str,
-    error_type: &'static str,
+    requests: Family<Labels<2>, Counter>,
+    latency: Durations<Labels<2>>,
+    errors_by_type: Family<Labels<3>, Counter>,
+    errors: [(Family<Labels<2>, Counter>, &'static [&'static str]); ERRORS.len()],
 }
 
 impl ApiMetrics {
     pub fn new(metrics: &Metrics) -> ApiMetrics {
-        let figures = ApiMetrics {
-            requests: Family::default(),
-            latency: Family::new_with_constructor(seconds_histogram),
-            errors: Family::default(),
-        };
-        metrics.register(|registry| {
-            registry.register("service_requests", "Calls of the public API", figures.requests.clone());
-            registry.register_with_unit(
+        ApiMetrics {
+            requests: metrics.add("service_requests", "Calls of the public API", Family::default()),
+            latency: metrics.add(
                 "service_latency",
-                "How long calls of the public API took, long polls included",
-                Unit::Seconds,
-                figures.latency.clone(),
-            );
-            registry.register(
-                "service_error_with_type",
-                "Calls of the public API that were refused or failed, by gRPC code",
-                figures.errors.clone(),
-            );
-        });
-        figures
+                "Seconds that they took, long polls included",
+                durations(),
+            ),
+            errors_by_type: metrics.add("service_error_with_type", "Errors by gRPC code", Family::default()),
+            errors: ERRORS.map(|(name, codes)| {
+                (
+                    metrics.add(
+                        name,
+                        &format!("Calls that ended with {}", codes.join(", ")),
+                        Family::default(),
+                    ),
+                    codes,
+                )
+            }),
+        }
     }
 }
 
 impl Observer for ApiMetrics {
     fn began(&self, operation: &'static str) {
-        self.requests.get_or_create(&Operation { operation }).inc();
+        self.requests.get_or_create(&[SERVICE, ("operation", operation)]).inc();
     }
 
     fn ended(&self, operation: &'static str, took: Duration, error: Option<&'static str>) {
-        self.latency.get_or_create(&Operation { operation }).observe(took.as_secs_f64());
-        if let Some(error_type) = error {
-            self.errors.get_or_create(&OperationError { operation, error_type }).inc();
+        let operation = ("operation", operation);
+        self.latency.get_or_create(&[SERVICE, operation]).observe(took.as_secs_f64());
+        let Some(code) = error else { return };
+        self.errors_by_type.get_or_create(&[SERVICE, operation, ("error_type", code)]).inc();
+        if let Some((errors, _)) = self.errors.iter().find(|(_, codes)| codes.contains(&code)) {
+            errors.get_or_create(&[SERVICE, operation]).inc();
         }
     }
 }
@@ -78,12 +80,13 @@ mod tests {
         api.began("StartWorkflowExecution");
         api.ended("StartWorkflowExecution", Duration::from_millis(3), Some("not_found"));
         let text = metrics.text();
-        for line in [
-            "service_requests_total{operation=\"StartWorkflowExecution\"} 1",
-            "service_latency_seconds_count{operation=\"StartWorkflowExecution\"} 1",
-            "service_error_with_type_total{operation=\"StartWorkflowExecution\",error_type=\"not_found\"} 1",
-        ] {
-            assert!(text.contains(line), "{line} is not in\n{text}");
+        let labels = r#"{service_name="frontend",operation="StartWorkflowExecution"}"#;
+        for name in ["service_requests", "service_latency_count", "service_errors_entity_not_found"] {
+            assert!(text.contains(&format!("\n{name}{labels} 1\n")), "{name} is not in\n{text}");
         }
+        assert!(
+            text.contains("# TYPE service_requests counter") && !text.contains("service_errors{"),
+            "{text}"
+        );
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status, body::Body, server::NamedService};
 
 use crate::api::{
-    Shared,
+    NoObserver, Observer, Shared,
     call::{self, Answer, Call},
     checks::nesting,
     grpc::wire::{self, Encoding},
@@ -72,7 +72,10 @@ impl Api {
         let Some(method) = methods::find(request.uri().path()) else {
             return wire::refusal(&unknown_method(request.uri().path()));
         };
-        match observed(self.shared.clone(), method, self.run(method, request, encoding)).await {
+        // The node that a client has called counts the call.
+        let shared = self.shared.clone();
+        let observer = if self.origin == Origin::Client { &*shared.observer } else { &NoObserver };
+        match observed(observer, method, self.run(method, request, encoding)).await {
             Ok(message) => wire::answer(&message, encoding),
             Err(status) => wire::refusal(&status),
         }
@@ -101,7 +104,7 @@ impl Api {
 pub(crate) async fn ask(shared: Arc<Shared>, path: &str, headers: &HeaderMap, message: Bytes) -> Answer {
     let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
     let arrived = Instant::now();
-    observed(shared.clone(), method, async move {
+    observed(&*shared.observer.clone(), method, async move {
         let deadline = call::timeout(headers)?.map(|timeout| arrived + timeout);
         let mut held = shared.held.begin();
         held.add(message.len())?;
@@ -111,9 +114,9 @@ pub(crate) async fn ask(shared: Arc<Shared>, path: &str, headers: &HeaderMap, me
 }
 
 /// Counts and times a call, and lives through its panic.
-async fn observed(shared: Arc<Shared>, method: &Method, call: impl Future<Output = Answer>) -> Answer {
+async fn observed(observer: &dyn Observer, method: &Method, call: impl Future<Output = Answer>) -> Answer {
     let began = Instant::now();
-    shared.observer.began(method.operation);
+    observer.began(method.operation);
     let answer = AssertUnwindSafe(call).catch_unwind().await;
     let answer = answer.unwrap_or_else(|panic| {
         let reason = panic_text(panic.as_ref());
@@ -122,7 +125,7 @@ async fn observed(shared: Arc<Shared>, method: &Method, call: impl Future<Output
     });
     let answer = answer.map_err(status::with_short_text);
     let error = answer.as_ref().err().map(|status| code_name(status.code()));
-    shared.observer.ended(method.operation, began.elapsed(), error);
+    observer.ended(method.operation, began.elapsed(), error);
     answer
 }
 

@@ -14,6 +14,8 @@ use axum::{
     routing::get,
 };
 
+use prometheus_client::metrics::{family::Family, gauge::Gauge};
+
 use super::Metrics;
 
 /// The named checks that decide whether the node should get requests.
@@ -28,6 +30,20 @@ impl Health {
     /// Adds a check. It must not block.
     pub fn check(&self, name: &'static str, check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner).push((name, Box::new(check)));
+    }
+
+    /// Reports the checks as figures.
+    pub fn report(&self, metrics: &Metrics) {
+        let help = "1 while a check of /readyz fails";
+        let failing = metrics.add("everlog_check_failing", help, Family::<_, Gauge>::default());
+        // Checks know parts of the node that know the figures.
+        let checks = Arc::downgrade(&self.checks);
+        metrics.on_scrape(move || {
+            let Some(checks) = checks.upgrade() else { return };
+            for (name, check) in checks.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+                failing.get_or_create(&[("check", *name)]).set(i64::from(check().is_err()));
+            }
+        });
     }
 
     /// Whether all checks pass, and a line for each.
@@ -56,7 +72,7 @@ pub fn routes(metrics: Metrics, health: Health) -> Router {
 }
 
 async fn read_metrics(State((metrics, _)): State<(Metrics, Health)>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], metrics.text())
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics.text())
 }
 
 async fn read_ready(

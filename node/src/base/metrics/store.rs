@@ -1,48 +1,47 @@
 //! What the disk is doing: the figures of the store, read when somebody asks.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
-use everlog_raft_store::Store;
-use prometheus_client::metrics::gauge::Gauge;
+use everlog_raft_store::{Store, StoreMetrics};
+use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 
 use super::Metrics;
 
+/// Name, meaning and value.
+type Figure = (&'static str, &'static str, fn(&StoreMetrics) -> u64);
+
+const COUNTERS: [Figure; 8] = [
+    ("raft_log_syncs", "Times the log was synced to disk", |it| it.log_syncs),
+    ("raft_log_bytes", "Bytes written to the log", |it| it.log_bytes),
+    ("store_checkpoints", "Checkpoints made", |it| it.checkpoints),
+    ("store_checkpoints_failed", "Checkpoints that failed", |it| it.checkpoints_failed),
+    ("store_checkpoint_rows", "Rows written by checkpoints", |it| it.checkpoint_rows),
+    ("store_checkpoint_bytes", "Bytes written by checkpoints", |it| it.checkpoint_bytes),
+    ("store_merged_bytes", "Bytes written by compaction", |it| it.merged_bytes),
+    ("store_settled_rows", "Rows that came to rest in sled", |it| it.settled_rows),
+];
+
+const GAUGES: [Figure; 4] = [
+    ("raft_log_segments", "Segments of the log on disk", |it| it.log_segments),
+    ("store_overlay_bytes", "Bytes of rows that no checkpoint has written yet", |it| it.overlay_bytes),
+    ("store_sorted_tables", "Sorted tables on disk", |it| it.sorted_tables),
+    ("store_sorted_bytes", "Bytes of the sorted tables", |it| it.sorted_bytes),
+];
+
 /// Reports the figures of a node's store from now on.
 pub fn report(metrics: &Metrics, store: Arc<Store>) {
-    let trouble = gauge(metrics, "store_trouble", "1 while the store can't go on, as on a full disk");
-    let log_syncs = gauge(metrics, "raft_log_syncs", "Times the log was synced to disk");
-    let log_bytes = gauge(metrics, "raft_log_bytes", "Bytes written to the log");
-    let log_segments = gauge(metrics, "raft_log_segments", "Segments of the log on disk");
-    let overlay_bytes =
-        gauge(metrics, "store_overlay_bytes", "Bytes of rows that no checkpoint has written yet");
-    let checkpoints = gauge(metrics, "store_checkpoints", "Checkpoints made");
-    let checkpoints_failed = gauge(metrics, "store_checkpoints_failed", "Checkpoints that failed");
-    let checkpoint_rows = gauge(metrics, "store_checkpoint_rows", "Rows written by checkpoints");
-    let checkpoint_bytes = gauge(metrics, "store_checkpoint_bytes", "Bytes written by checkpoints");
-    let merged_bytes = gauge(metrics, "store_merged_bytes", "Bytes written by compaction");
-    let settled_rows = gauge(metrics, "store_settled_rows", "Rows that came to rest in sled");
-    let sorted_tables = gauge(metrics, "store_sorted_tables", "Sorted tables on disk");
-    let sorted_bytes = gauge(metrics, "store_sorted_bytes", "Bytes of the sorted tables");
+    let trouble =
+        metrics.add("store_trouble", "1 while the store can't go on, as on a full disk", <Gauge>::default());
+    let counters = COUNTERS.map(|(name, help, read)| (metrics.add(name, help, <Counter>::default()), read));
+    let gauges = GAUGES.map(|(name, help, read)| (metrics.add(name, help, <Gauge>::default()), read));
     metrics.on_scrape(move || {
         let now = store.metrics();
         trouble.set(i64::from(store.trouble().is_some()));
-        log_syncs.set(now.log_syncs as i64);
-        log_bytes.set(now.log_bytes as i64);
-        log_segments.set(now.log_segments as i64);
-        overlay_bytes.set(now.overlay_bytes as i64);
-        checkpoints.set(now.checkpoints as i64);
-        checkpoints_failed.set(now.checkpoints_failed as i64);
-        checkpoint_rows.set(now.checkpoint_rows as i64);
-        checkpoint_bytes.set(now.checkpoint_bytes as i64);
-        merged_bytes.set(now.merged_bytes as i64);
-        settled_rows.set(now.settled_rows as i64);
-        sorted_tables.set(now.sorted_tables as i64);
-        sorted_bytes.set(now.sorted_bytes as i64);
+        for (counter, read) in &counters {
+            counter.inner().store(read(&now), Ordering::Relaxed);
+        }
+        for (gauge, read) in &gauges {
+            gauge.set(read(&now) as i64);
+        }
     });
-}
-
-fn gauge(metrics: &Metrics, name: &str, help: &str) -> Gauge {
-    let gauge = Gauge::default();
-    metrics.register(|registry| registry.register(name, help, gauge.clone()));
-    gauge
 }

@@ -1,0 +1,69 @@
+//! The figures of all nodes add up to what has happened, under the names that alert rules ask for.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use everlog_cluster_tests::{
+    cluster::{Cluster, metrics},
+    load::{self, Workers},
+    program::Program,
+    record::Recorder,
+    unique::unique,
+};
+
+const WORKFLOWS: u64 = 12;
+const PATIENCE: Duration = Duration::from_secs(60);
+const ALERTS: &str = include_str!("../../../docs/alerts.yml");
+/// It appears with the first fault.
+const ABSENT: &str = "service_errors";
+
+async fn wait_total(cluster: &Cluster, figure: &str, label: &str, expected: u64) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        let total = cluster.total(figure, label).await?;
+        if total == expected {
+            return Ok(());
+        }
+        ensure!(began.elapsed() < PATIENCE, "{figure} is {total}, and not {expected}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn figures_count_everything_once() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let backups = format!("backup.folder='{}'", backups.path().display());
+    let cluster = Cluster::start_with(&["raft.shards=2", "raft.balance_ms=0", &backups]).await?;
+    let (api, recorder) = (cluster.api()?, Recorder::new());
+    let program: Program = "t1".parse().map_err(anyhow::Error::msg)?;
+    for node in 0..WORKFLOWS as usize {
+        load::start(&api, &recorder, node, &unique("counted"), &program, PATIENCE).await;
+    }
+    let calls = cluster.total("service_requests", "StartWorkflowExecution").await?;
+    let repeated = api.errors().values().sum::<usize>() as u64;
+    ensure!((WORKFLOWS..=WORKFLOWS + repeated).contains(&calls), "{calls} starts are counted");
+    for figure in ["approximate_backlog_count", "everlog_backlog_without_workers"] {
+        wait_total(&cluster, figure, "default", WORKFLOWS).await?;
+    }
+
+    let mut served = String::new();
+    for node in &cluster.nodes {
+        served += &metrics::get(&node.addresses.metrics, "/metrics").await?.1;
+    }
+    let expressions = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("expr:"));
+    let words =
+        expressions.flat_map(|line| line.split(|letter: char| !letter.is_alphabetic() && letter != '_'));
+    for name in words.filter(|word| word.contains('_') && *word != ABSENT) {
+        ensure!(
+            served.contains(&format!("# TYPE {name} ")),
+            "an alert asks for {name}, which no node serves"
+        );
+    }
+
+    let workers = Workers::start(&api, &recorder, 1, 1);
+    wait_total(&cluster, "workflow_success", "default", WORKFLOWS).await?;
+    wait_total(&cluster, "approximate_backlog_count", "", 0).await?;
+    ensure!(cluster.total("task_schedule_to_start_latency_count", "Workflow").await? >= WORKFLOWS);
+    workers.kill().await;
+    cluster.passed()
+}
