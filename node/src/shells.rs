@@ -8,6 +8,7 @@ pub mod apart;
 pub mod ask;
 pub mod backend;
 pub mod backup;
+pub mod barrier;
 pub mod batches;
 pub mod cluster;
 pub mod deployments;

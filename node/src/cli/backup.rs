@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::Write,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -14,11 +15,15 @@ use super::{
     cluster::{ask, connect, plain},
     server::{NodeOptions, runtime},
 };
+use crate::base::clock::Clock;
 use crate::shells::backup::{
     self,
     file::{self, Summary},
     folder,
 };
+
+/// Between this machine and a node.
+const CLOCKS_APART_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -106,6 +111,8 @@ fn newest(source: PathBuf) -> Result<PathBuf> {
     for (path, header) in folder::list(&source)? {
         let header =
             header.with_context(|| format!("name one file, since {} is unreadable", path.display()))?;
+        let is_past = header.time <= Clock::default().time() + CLOCKS_APART_MAX;
+        ensure!(is_past, "name one file, since {} was made under a clock that was ahead", path.display());
         let is_same = newest.is_none_or(|(_, cluster_id)| cluster_id == header.cluster_id);
         ensure!(is_same, "name one file, since {} has backups of several clusters", source.display());
         newest = Some((path, header.cluster_id));

@@ -19,14 +19,25 @@ const TRY_EVERY: Duration = Duration::from_secs(1);
 
 /// Joins if the node has to, however long that takes.
 pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
-    if config.join.is_empty() || Folder::origin(&config.data_dir)? != Origin::None {
+    if config.join.is_empty() {
         return Ok(());
     }
+    let (is_new, config) = (Folder::origin(&config.data_dir)? == Origin::None, &numbered(config.clone())?);
     let folder = Folder::open(&config.data_dir, config.node_id, config.raft.shards)?;
+    // A copy from the time when the node was alone would go on alone, beside the cluster that has grown since.
+    let may_have_grown = folder.recovering().is_some() && folder.others(config).is_empty();
+    if !is_new && !may_have_grown {
+        return Ok(());
+    }
     let mut told = vec![String::new(); config.join.len()];
     loop {
         for (address, told) in config.join.iter().zip(&mut told) {
-            let Err(error) = join_through(address, config, &folder).await else { return Ok(()) };
+            let joined = if is_new {
+                join_through(address, config, &folder).await
+            } else {
+                learn_members(address, &folder).await
+            };
+            let Err(error) = joined else { return Ok(()) };
             if error.is::<crate::consensus::folder::Error>() {
                 return Err(error);
             }
@@ -50,6 +61,13 @@ async fn join_through(address: &str, config: &Config, folder: &Folder) -> anyhow
     folder.join(&status.cluster_id, node, status.groups.len() as u64, others)?;
     tracing::info!(node, cluster = status.cluster_id, "joined; the other nodes fill this one");
     Ok(())
+}
+
+async fn learn_members(address: &str, folder: &Folder) -> anyhow::Result<()> {
+    let status = ask(address).await?;
+    ensure!(folder.cluster_id() == Some(status.cluster_id), "the node belongs to another cluster");
+    let members = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
+    Ok(folder.remember_members(members, status.removed.into_iter().collect())?)
 }
 
 /// The configuration with the number that the node got when it joined.

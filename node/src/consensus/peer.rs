@@ -188,6 +188,8 @@ pub enum Source {
     Hearsay,
     /// The cluster's list of members, to which a node reports that it has moved.
     Members,
+    /// The node itself, until the list says the same: the list may need its vote to change.
+    Announcement,
     /// This node's configuration: the way to a node may depend on where it begins.
     Configuration,
 }
@@ -251,7 +253,8 @@ impl Peers {
         }
         let mut table = self.table();
         if let Some(peer) = table.get_mut(&node) {
-            if peer.source < source && peer.address == address {
+            let is_confirmed = (peer.source, source) == (Source::Announcement, Source::Members);
+            if (peer.source < source || is_confirmed) && peer.address == address {
                 Arc::make_mut(peer).source = source;
             }
             if peer.address == address || peer.source > source || source == Source::Hearsay {

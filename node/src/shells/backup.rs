@@ -21,9 +21,9 @@ use bytes::Bytes;
 use everlog_engine::base::{reject::Reject, time::Time};
 use everlog_raft_store::{KeyRange, View};
 use futures::{
-    StreamExt as _,
-    future::{join_all, try_join_all},
-    stream::BoxStream,
+    StreamExt as _, TryStreamExt as _,
+    future::join_all,
+    stream::{self, BoxStream},
 };
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::{
@@ -39,8 +39,9 @@ use crate::{
     consensus::folder::FORM,
     host::Node,
     shells::{
+        barrier::{catch_up, committed, has_all, shards},
         cluster::CLUSTER_SHARD,
-        messages::{self, NodeMessage, NodeReply, misfit},
+        messages::{self, NodeMessage},
         router::Router,
     },
 };
@@ -48,10 +49,12 @@ use file::Header;
 
 /// Proposals are held back for so long at most.
 const HOLD_MILLIS: u16 = 1_000;
-const ATTEMPTS: usize = 10;
+const ATTEMPTS: usize = 30;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(1);
+/// A node that needs longer to catch up would hold the others for long.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
+/// An operator who takes nothing for so long is given up: the pinned rows take memory and disk.
+const READER_PATIENCE: Duration = Duration::from_secs(120);
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNKS_AHEAD: usize = 4;
 /// How often the folder of backups is looked at, at least.
@@ -121,39 +124,6 @@ async fn pin(router: &Router) -> Result<View, Reject> {
     }
 }
 
-/// Waits until this node has applied all that is committed now, and returns these indexes.
-async fn catch_up(router: &Router) -> Result<Vec<u64>, Reject> {
-    let committed = committed(router).await?;
-    while !has_all(&committed, |group| router.tables().applied(group)) {
-        sleep(CATCH_UP_PAUSE).await;
-    }
-    Ok(committed)
-}
-
-fn has_all(committed: &[u64], applied: impl Fn(u64) -> Option<u64>) -> bool {
-    (0..).zip(committed).all(|(group, index)| applied(group) >= Some(*index))
-}
-
-fn shards(router: &Router) -> std::ops::Range<u16> {
-    0..router.groups().iter().count() as u16
-}
-
-async fn committed(router: &Router) -> Result<Vec<u64>, Reject> {
-    try_join_all(shards(router).map(|shard| async move {
-        match messages::send(router, shard, NodeMessage::Committed { shard }).await? {
-            NodeReply::Index(index) => Ok(index),
-            _ => Err(misfit()),
-        }
-    }))
-    .await
-}
-
-/// The commit index of a shard that this node leads.
-pub async fn committed_here(router: &Router, shard: u16) -> Result<u64, Reject> {
-    let group = router.groups().get(shard.into()).map_err(|error| Reject::Unavailable(error.to_string()))?;
-    group.read_index().await.map_err(|error| Reject::Unavailable(error.to_string()))
-}
-
 async fn hold(router: &Router, millis: u16) {
     join_all(shards(router).map(|shard| messages::send(router, shard, NodeMessage::Hold { shard, millis })))
         .await;
@@ -163,19 +133,19 @@ async fn hold(router: &Router, millis: u16) {
 pub async fn stream(router: &Router) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
     let cut = Cut::make(router).await.map_err(|error| Status::unavailable(error.to_string()))?;
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-    spawn_blocking(move || {
-        if let Err(error) = cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(&sender))) {
-            let _ = sender.blocking_send(Err(Status::internal(error.to_string())));
-        }
-    });
-    Ok(ReceiverStream::new(chunks).boxed())
+    let writing = spawn_blocking(move || cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender))));
+    // The stream ends well only if the writing did.
+    let end = async { writing.await?.map(|()| Bytes::new()) };
+    let end = stream::once(end).map_err(|error| Status::internal(error.to_string()));
+    Ok(ReceiverStream::new(chunks).map(Ok).chain(end).boxed())
 }
 
-struct Chunks<'a>(&'a mpsc::Sender<Result<Bytes, Status>>);
+struct Chunks(mpsc::Sender<Bytes>);
 
-impl Write for Chunks<'_> {
+impl Write for Chunks {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes))).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        let sent = self.0.send_timeout(Bytes::copy_from_slice(bytes), READER_PATIENCE);
+        futures::executor::block_on(sent).map_err(|_| io::Error::other("nobody reads the backup"))?;
         Ok(bytes.len())
     }
 
@@ -216,9 +186,10 @@ pub async fn keep_making(router: Router, node: Node) {
 /// Returns the time of the newest backup.
 async fn make_if_due(router: &Router, config: &config::Backup) -> anyhow::Result<Time> {
     let (Header { cluster_id, time: now, .. }, path) = (header(router), config.folder.clone());
-    let ours = spawn_blocking(move || folder::of_cluster(&path, &cluster_id)).await??;
-    // A backup from the future, made under a wrong clock, must not put off all others.
-    let newest = ours.iter().map(|(_, header)| header.time).rfind(|time| *time <= now).unwrap_or_default();
+    let mut ours = spawn_blocking(move || folder::of_cluster(&path, &cluster_id)).await??;
+    // A backup from the future, made under a wrong clock, must neither put off nor push out the others.
+    ours.retain(|(_, header)| header.time <= now + Duration::from_secs(1));
+    let newest = ours.last().map(|(_, header)| header.time).unwrap_or_default();
     if now.since(newest).as_secs() < config.every_seconds || !router.leads(CLUSTER_SHARD) {
         return Ok(newest);
     }

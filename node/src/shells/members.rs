@@ -26,12 +26,14 @@ use crate::{
     },
     host::Node,
     shells::{
+        barrier,
         cluster::{self, CLUSTER_SHARD},
         messages::{self, NodeMessage, NodeReply},
         router::Router,
     },
 };
 
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -69,7 +71,11 @@ pub async fn answer(router: &Router, asked: Asked) -> Result<NodeReply, Reject> 
             return Ok(NodeReply::Members(router.cluster().borrow().members.values().cloned().collect()));
         }
         Asked::Join(node) => Request::Join { node, live: live(router).await },
-        Asked::Announce(node) => Request::Announce { node },
+        Asked::Announce(node) => {
+            // The address was checked above.
+            let _ = router.peers().learn(node.id, &node.peer_address, Source::Announcement);
+            Request::Announce { node }
+        }
         Asked::Drain(node) => Request::Drain { node, live: live(router).await },
         Asked::Resume(node) => Request::Resume { node },
         Asked::Remove(node) => Request::Remove { node, live: live(router).await },
@@ -166,9 +172,11 @@ async fn change_groups(router: &Router) -> Result<(), Reject> {
     }
     let statuses = router.peers().statuses().await;
     let is_fit = |node: &NodeId| {
-        statuses
-            .get(node)
-            .is_some_and(|it| it.initialized && !(it.recovering || it.draining || it.short_of_room))
+        statuses.get(node).is_some_and(|it| {
+            it.initialized
+                && it.reaches.contains(&router.me())
+                && !(it.recovering || it.draining || it.short_of_room)
+        })
     };
     // An old list could bring back a node that has left.
     cluster::refresh(router).await?;
@@ -189,8 +197,18 @@ fn steps(router: &Router, unfit: BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
         leaving: leaving.iter().map(|member| member.info.id).collect(),
         unfit,
     };
+    let step = |group: &Group| {
+        let mut wanted = wanted.clone();
+        if group.id() == u64::from(CLUSTER_SHARD) {
+            // This shard tells a node that it is leaving, so it lets go last.
+            wanted
+                .leaving
+                .retain(|node| !router.groups().iter().skip(1).any(|other| other.membership().has(*node)));
+        }
+        group.membership().next_step(&wanted, router.me())
+    };
     let led = router.groups().iter().filter(|group| group.leadership().borrow().is_me);
-    led.filter_map(|group| Some((group, group.membership().next_step(&wanted, router.me())?))).collect()
+    led.filter_map(|group| Some((group, step(group)?))).collect()
 }
 
 /// Writes into the list how far the groups have come.
@@ -218,6 +236,12 @@ async fn note_progress(router: &Router) -> Result<(), Reject> {
             cluster::decide_here(router, Request::Promote { node: *node }).await?;
             tracing::info!(node, name, "a node has joined, and votes in all shards");
         } else if *state == MemberState::Leaving && everywhere(|it, node| !it.has(node)) {
+            // This node's view of a group may be from before the other one came.
+            let is_current =
+                matches!(tokio::time::timeout(CATCH_UP_TIMEOUT, barrier::catch_up(router)).await, Ok(Ok(_)));
+            if !is_current || !everywhere(|it, node| !it.has(node)) {
+                continue;
+            }
             cluster::decide_here(router, Request::Left { node: *node }).await?;
             tracing::info!(node, name, "a node has left the cluster");
         }

@@ -299,8 +299,9 @@ impl Shell {
             }
             self.held_until.take_if(|until| *until <= Instant::now());
             if self.held_until.is_none() {
-                self.end_turn();
+                self.shard.end_turn(self.context.clock.time(), &self.context.world);
             }
+            self.carry_out();
         }
     }
 
@@ -309,6 +310,8 @@ impl Shell {
     }
 
     fn follow_leadership(&mut self, known: crate::consensus::raft::Leadership) {
+        // The end of a hold is sent to the next leader.
+        self.held_until = None;
         let input = if known.is_me {
             Input::Lead { term: known.term, seed: self.context.clock.seed() }
         } else {
@@ -362,9 +365,7 @@ impl Shell {
         }
     }
 
-    fn end_turn(&mut self) {
-        let now = self.context.clock.time();
-        self.shard.end_turn(now, &self.context.world);
+    fn carry_out(&mut self) {
         while let Some(output) = self.shard.poll() {
             match output {
                 Output::Propose { proposal, term, entry, kinds } => {

@@ -79,9 +79,10 @@ impl Compactor {
     fn step(&mut self) -> Result<Step, Error> {
         let sorted = self.tables.sorted();
         let bytes: Vec<u64> = sorted.iter().map(|table| table.bytes()).collect();
-        let is_pinned = self.tables.shared.checkpoints.pins.are_held();
+        // Asking revokes idle pins, so it is asked only when they are in the way.
+        let is_pinned = || self.tables.shared.checkpoints.pins.are_held();
         let is_too_much = bytes.iter().sum::<u64>() > self.options.sorted_bytes_max;
-        if let Some(oldest) = sorted.first().filter(|_| (self.is_settling || is_too_much) && !is_pinned) {
+        if let Some(oldest) = sorted.first().filter(|_| (self.is_settling || is_too_much) && !is_pinned()) {
             self.settle(oldest)?;
             return Ok(Step::Done);
         }

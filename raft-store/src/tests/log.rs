@@ -147,10 +147,11 @@ fn zeros_in_a_damaged_last_write_do_not_make_it_a_torn_one() {
         group.append_durably(0, &[&[0; 2_000][..], b"the end"].concat()).await;
         drop((group, store));
         let last = last_record(&world.disk.content(FIRST_SEGMENT));
-        for at in [last.start + 60, last.start + 1_000, last.end - 1] {
-            world.disk.flip_bit(FIRST_SEGMENT, at as u64, 3);
-            assert!(matches!(world.open().err(), Some(Error::DamagedEnd { .. })), "byte {at}");
-            world.disk.flip_bit(FIRST_SEGMENT, at as u64, 3);
+        let places = (last.start + 41..last.start + 50).chain([last.start + 1_000, last.end - 1]);
+        for (at, bit) in places.flat_map(|at| [(at, 0), (at, 1), (at, 2)]) {
+            world.disk.flip_bit(FIRST_SEGMENT, at as u64, bit);
+            assert!(matches!(world.open().err(), Some(Error::DamagedEnd { .. })), "bit {bit} of byte {at}");
+            world.disk.flip_bit(FIRST_SEGMENT, at as u64, bit);
         }
     });
 }

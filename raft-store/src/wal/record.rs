@@ -104,7 +104,12 @@ fn blank_sectors(record: &[u8], offset: usize) -> u64 {
 
 /// Whether the body of a record at `offset` has more blank sectors than it was sealed with.
 pub(crate) fn lacks_sector(record: &[u8], offset: usize) -> bool {
-    number(record, BATCH_AT).is_some_and(|shared| blank_sectors(record, offset) > shared >> BATCH_BITS)
+    let (Some(shared), Some(batch)) = (number(record, BATCH_AT), batch(record)) else { return false };
+    let blank = blank_sectors(record, offset);
+    // The number may itself be the damaged part.
+    let mut mended = record.to_vec();
+    mended[BATCH_AT..HEADER_BYTES].copy_from_slice(&(batch | blank << BATCH_BITS).to_le_bytes());
+    blank > shared >> BATCH_BITS && read(&mended).is_none()
 }
 
 fn batch(record: &[u8]) -> Option<u64> {

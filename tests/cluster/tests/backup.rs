@@ -158,7 +158,7 @@ async fn scheduled_backups_replace_older_ones() -> Result<()> {
         let files = fs::read_dir(folder.path())?.flatten().map(|file| file.path());
         let whole: Vec<_> = files.filter(|file| file.extension().is_some_and(|it| it == "backup")).collect();
         seen.extend(whole.clone());
-        if seen.len() >= 4 && whole.len() == 2 {
+        if seen.len() >= 4 && whole.len() == 2 && seen.iter().rev().take(2).all(|new| whole.contains(new)) {
             break;
         }
         ensure!(

@@ -88,3 +88,32 @@ async fn every_disk_is_replaced_while_nodes_die() -> Result<()> {
     load.conclude(Some(&cluster)).await?;
     cluster.passed()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_is_left_and_its_old_copy_does_not_go_on_alone() -> Result<()> {
+    let mut cluster = Cluster::start_with(&SETTINGS).await?;
+    wait_voters(&cluster).await?;
+    remove(&mut cluster, 3, "3").await?;
+    remove(&mut cluster, 1, "1").await?;
+    refused(admin::run(&cluster, &["remove", "2"]).await, "the last voter")?;
+    cluster.node(2).terminate(END_LIMIT)?;
+    let (data, copy) = (cluster.node(2).data_dir(), cluster.node(2).folder.join("copy"));
+    ensure!(std::process::Command::new("cp").arg("-r").args([&data, &copy]).status()?.success());
+    cluster.node(2).start()?;
+    cluster.wait_ready().await?;
+    add(&mut cluster, "four")?;
+    add(&mut cluster, "five")?;
+    wait_voters(&cluster).await?;
+
+    let load = Load::start(cluster.api()?);
+    load.run(A_WHILE).await;
+    cluster.node(2).kill();
+    fs::remove_dir_all(&data)?;
+    fs::rename(copy, data)?;
+    cluster.let_join(2);
+    cluster.node(2).start()?;
+    cluster.wait_ready().await?;
+    load.run(A_WHILE).await;
+    load.conclude(Some(&cluster)).await?;
+    cluster.passed()
+}

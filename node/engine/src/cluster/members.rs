@@ -105,6 +105,13 @@ pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], stamp: &
         .values()
         .filter(|member| member.stays())
         .partition(|member| is_alike(&member.info, node));
+    let is_nowhere = |address: &str| address.starts_with("0.0.0.0:") || address.starts_with("[::]:");
+    if let Some(other) = others.iter().find(|other| is_nowhere(&other.info.peer_address)) {
+        return Err(refuse(format!(
+            "node {} names no address: start it with `peer.advertise`",
+            other.info.id
+        )));
+    }
     if others.len() >= VOTERS_MAX {
         return Err(refuse(format!("the cluster has {VOTERS_MAX} nodes, which is the limit")));
     }

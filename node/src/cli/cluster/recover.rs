@@ -29,14 +29,14 @@ pub(super) async fn run(options: Options) -> Result<()> {
     );
     let folder = Folder::open(data, me, config.raft.shards)?;
     ensure!(folder.initialized(), "the data folder {} was never complete", data.display());
+    ensure!(!folder.removed().contains(&me), "node {me} was removed, and lacks all that happened since");
     let others = folder.others(&config);
     let answers = futures::future::join_all(others.values().map(|address| ask(address))).await;
-    let ours =
-        answers.iter().flatten().filter(|status| folder.cluster_id().as_ref() == Some(&status.cluster_id));
-    let running: Vec<u64> = ours.map(|status| status.node_id).collect();
+    let running: Vec<u64> = answers.iter().flatten().map(|status| status.node_id).collect();
     ensure!(
         running.is_empty(),
-        "other nodes still run: {}. If they are a majority with this one, start it again; if not, stop them",
+        "other nodes still run: {}. If they are a majority with this one, start it again. If they were \
+         recovered, join them with an empty folder. Otherwise stop them",
         list(&running)
     );
     say!("Node {me} becomes the only node of a new cluster. It gives up {} other nodes.", others.len());

@@ -6,7 +6,7 @@
 //! about who leads.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use everlog_proto::cluster::StatusReply;
 
@@ -17,13 +17,17 @@ use crate::consensus::peer::Peers;
 /// How often an unfit node looks who leads, and what it still has to give away.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
+/// An unfit node stands when the others have left a group without a leader for so long.
+const LEADERLESS_MAX: Duration = Duration::from_secs(4);
+
 /// Keeps the groups in step with the node's fitness, for ever.
 pub async fn give_way(groups: Groups, peers: Peers, fitness: Fitness) {
-    let mut is_one_away = false;
+    let (mut is_needed, mut all_led) = (false, Instant::now());
+    let mut was = Grade::Fit;
     loop {
         let grade = fitness.grade();
-        // With a member away, this node's log may be the only one that can win. It wins, and hands over.
-        let may_stand = grade == Grade::Fit || (grade == Grade::Unfit && is_one_away);
+        // This node's log may be the only one that can win. It wins, and hands over.
+        let may_stand = grade == Grade::Fit || (grade == Grade::Unfit && is_needed);
         // Those that are still silent are looked at again, or they would stay so as leaders of a later term.
         let silent = groups.iter().filter(|group| !group.may_lead(may_stand)).count();
         if grade == Grade::Unable {
@@ -32,14 +36,24 @@ pub async fn give_way(groups: Groups, peers: Peers, fitness: Fitness) {
         }
         if grade == Grade::Unfit {
             super::hand_over(&groups, &peers).await;
+            let others = peers.statuses().await;
+            if was != grade || groups.iter().all(|group| is_led(group, &others)) {
+                all_led = Instant::now();
+            }
+            is_needed = others.len() + 1 < groups.members().len() || all_led.elapsed() > LEADERLESS_MAX;
         }
-        is_one_away = grade == Grade::Unfit && peers.statuses().await.len() + 1 < groups.members().len();
+        was = grade;
         let is_settled = grade == Grade::Fit && silent == 0;
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY), if !is_settled => {}
             () = fitness.changed_from(grade) => {}
         }
     }
+}
+
+fn is_led(group: &Group, others: &BTreeMap<u64, StatusReply>) -> bool {
+    let mut views = others.values().flat_map(|status| &status.groups);
+    group.leadership().borrow().is_me || views.any(|view| view.group == group.id() && view.serving)
 }
 
 /// Believes the others about who leads the group. If that is this node, it resigns, provided that another is able to

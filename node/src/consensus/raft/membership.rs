@@ -75,7 +75,8 @@ impl Membership {
         if !self.learners.is_disjoint(&wanted.leaving) {
             return Some(Step::RemoveLearners(&self.learners & &wanted.leaving));
         }
-        let promoted = &(&self.learners & &self.level) - &wanted.unfit;
+        let mut promoted = &(&self.learners & &self.level) - &wanted.unfit;
+        promoted.retain(|node| wanted.staying.contains_key(node));
         let mut voters = &(&self.voters - &wanted.leaving) | &promoted;
         voters.insert(leader);
         let can_commit = 2 * voters.intersection(&self.level).count() > voters.len();

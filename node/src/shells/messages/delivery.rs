@@ -11,7 +11,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 use super::{HandedOut, NodeMessage, NodeReply};
 use crate::shells::{
-    apart, ask, backup, batches, cluster, deployments, history, list, members, messenger, nexus,
+    apart, ask, barrier, batches, cluster, deployments, history, list, members, messenger, nexus,
     router::{Place, Router},
     workers,
 };
@@ -180,7 +180,7 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                 members::answer(router, asked).await.unwrap_or_else(NodeReply::Reject)
             }
             NodeMessage::Committed { shard } => {
-                backup::committed_here(router, shard).await.map_or_else(NodeReply::Reject, NodeReply::Index)
+                barrier::committed_here(router, shard).await.map_or_else(NodeReply::Reject, NodeReply::Index)
             }
             NodeMessage::Hold { shard, millis } => {
                 if let Some(shard) = router.shard(shard) {
