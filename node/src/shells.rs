@@ -22,6 +22,7 @@ pub mod messenger;
 pub mod metrics;
 pub mod nexus;
 pub mod queue;
+pub mod retention;
 pub mod router;
 pub mod shard;
 pub mod time_skipping;

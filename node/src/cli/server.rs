@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Layers, join, start_log};
@@ -76,6 +77,10 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
                 () = stdin_ended(), if stop_on_stdin_end => {}
             }
         };
+        let stop = async {
+            stop.await;
+            tell_systemd(NotifyState::Stopping);
+        };
         let mut stop = std::pin::pin!(stop);
         tokio::select! {
             biased;
@@ -107,10 +112,19 @@ pub(crate) async fn run_node(
             data = %node.config.data_dir.display(),
             "node started"
         );
+        // Not only when the node is ready: that takes other nodes, which may be started after this one.
+        tell_systemd(NotifyState::Ready);
     };
     host::run(config, Arc::new(application), up, stop).await?;
     tracing::info!("node stopped");
     Ok(())
+}
+
+/// Has no effect unless systemd has started the process.
+fn tell_systemd(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(false, &[state]) {
+        tracing::warn!(%error, "systemd could not be told the state of the node");
+    }
 }
 
 /// The threads of a node.

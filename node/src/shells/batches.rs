@@ -25,7 +25,7 @@ use everlog_engine::{
         standalone::{self, StandaloneKey, request::StandaloneRequest},
     },
     schedule::{self, ScheduleKey, request::ScheduleRequest},
-    visibility::Row,
+    visibility::{Part, Row},
 };
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,7 @@ const TARGETS_REMEMBERED_MAX: usize = 1 << 20;
 /// The batches are looked at so often even if nothing is heard.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const SHARD: u64 = 0;
-const ALL_DIVISIONS: &str = "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";
+pub const ALL_DIVISIONS: &str = "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";
 
 type Name = (String, String, String);
 
@@ -325,6 +325,12 @@ async fn empty(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
     let is_empty = [&schedules, &activities, &operations, &workflows]
         .iter()
         .all(|part| part.rows.is_empty() && part.read_to.is_none());
+    delete_runs(router, namespace_id, &workflows).await?;
+    Ok(is_empty)
+}
+
+/// Deletes the runs of a page of a list.
+pub async fn delete_runs(router: &Router, namespace_id: &str, workflows: &Part) -> Result<(), Reject> {
     let rows = workflows.rows.iter().filter_map(|row| Row::decode(&row.row).ok());
     let targets: Vec<RunKey> = rows
         .map(|row| {
@@ -338,7 +344,7 @@ async fn empty(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
     while let Some(outcome) = outcomes.next().await {
         outcome?;
     }
-    Ok(is_empty)
+    Ok(())
 }
 
 /// Something besides workflows that a deleted namespace has.

@@ -26,7 +26,7 @@ use crate::{
         members,
         messages::{self, NodeMessage, NodeReply},
         messenger::Messenger,
-        queue,
+        queue, retention,
         router::Router,
         shard::{self, Environment, NodeWorld},
         time_skipping::{self, TestClock},
@@ -140,6 +140,8 @@ impl Application for Everlog {
         if let Some(clock) = &self.test_clock {
             let skip = time_skipping::skip(clock.clone(), node.groups.clone(), shards.clone());
             tasks.push(("what skips time", tokio::spawn(skip)));
+        } else {
+            tasks.push(("what enforces retention", tokio::spawn(retention::enforce(router.clone()))));
         }
         let backend = Arc::new(NodeBackend {
             node: node.clone(),

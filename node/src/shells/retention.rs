@@ -1,0 +1,64 @@
+//! A shorter retention also reaches the runs that are closed already.
+//!
+//! A run that closes notes when it is to go, and that is all it takes while the retention stays. The leader of shard 0
+//! looks for runs that have outlived the present one: when it sees it shortened, and now and then in any case.
+
+use std::time::Duration;
+
+use everlog_engine::base::{reject::Reject, time::Time};
+use tokio::time::Instant;
+
+use crate::shells::{
+    batches::{ALL_DIVISIONS, delete_runs},
+    cluster::{self, CLUSTER_SHARD},
+    list::{self, ListQuery, Listed},
+    router::Router,
+};
+
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+const SWEEP_EVERY: Duration = Duration::from_secs(600);
+const PAGE_RUNS: usize = 100;
+
+/// Sweeps for ever.
+pub async fn enforce(router: Router) {
+    let (mut before, mut swept) = (router.cluster().borrow().clone(), Instant::now());
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let (now, is_due) = (router.cluster().borrow().clone(), swept.elapsed() > SWEEP_EVERY);
+        for (id, namespace) in &now.namespaces {
+            let is_shorter = before.namespaces.get(id).is_some_and(|old| namespace.retention < old.retention);
+            if (is_due || is_shorter)
+                && let Err(reject) = sweep(&router, id).await
+            {
+                tracing::debug!(namespace = namespace.name, ?reject, "old runs stay until the next sweep");
+            }
+        }
+        if is_due {
+            swept = Instant::now();
+        }
+        before = now;
+    }
+}
+
+async fn sweep(router: &Router, namespace_id: &str) -> Result<(), Reject> {
+    let mut after = Vec::new();
+    while router.leads(CLUSTER_SHARD) && router.clock().is_certain() {
+        // An operator who takes a mistake back stops the deletion.
+        cluster::refresh(router).await?;
+        let retention = router.cluster().borrow().namespace_by_id(namespace_id)?.retention;
+        let Some(limit) = router.clock().time().since(Time(0)).checked_sub(retention) else { break };
+        let query = format!("CloseTime < '{}' AND ({ALL_DIVISIONS})", (Time(0) + limit).proto());
+        let query = ListQuery {
+            namespace_id: namespace_id.to_owned(),
+            query,
+            after,
+            most: PAGE_RUNS,
+            of: Listed::Workflows,
+        };
+        let page = list::of_cluster(router, query).await?;
+        delete_runs(router, namespace_id, &page).await?;
+        let Some(next) = page.rows.last().map(|row| row.sort_key.clone()).or(page.read_to) else { break };
+        after = next;
+    }
+    Ok(())
+}
