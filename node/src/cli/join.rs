@@ -10,7 +10,7 @@ use crate::{
     base::config::Config,
     consensus::folder::{Folder, Origin},
     shells::{
-        members::{self, Asked},
+        members::{self, MemberRequest},
         messages::{NodeMessage, NodeReply},
     },
 };
@@ -53,7 +53,7 @@ pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
 async fn join_through(address: &str, config: &Config, folder: &Folder) -> anyhow::Result<()> {
     let status = ask(address).await?;
     ensure!(status.initialized, "the cluster is not formed yet");
-    let asked = NodeMessage::Members(Asked::Join(members::describe(config)));
+    let asked = NodeMessage::Members(MemberRequest::Join(members::describe(config)));
     let NodeReply::Cluster(Reply::Joined(node)) = request(address, asked).await? else {
         bail!("the node is of another release");
     };

@@ -37,7 +37,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Asked {
+pub enum MemberRequest {
     /// Answered from the state of the node that is asked, also without a majority.
     List,
     Join(NodeInfo),
@@ -62,23 +62,23 @@ pub fn addresses(node: &NodeInfo) -> everlog_raft_store::Member {
     }
 }
 
-pub async fn answer(router: &Router, asked: Asked) -> Result<NodeReply, Reject> {
-    if let Asked::Join(node) | Asked::Announce(node) = &asked {
+pub async fn answer(router: &Router, asked: MemberRequest) -> Result<NodeReply, Reject> {
+    if let MemberRequest::Join(node) | MemberRequest::Announce(node) = &asked {
         peer::endpoint(&node.peer_address).map_err(|error| Reject::InvalidArgument(error.to_string()))?;
     }
     let request = match asked {
-        Asked::List => {
+        MemberRequest::List => {
             return Ok(NodeReply::Members(router.cluster().borrow().members.values().cloned().collect()));
         }
-        Asked::Join(node) => Request::Join { node, live: live(router).await },
-        Asked::Announce(node) => {
+        MemberRequest::Join(node) => Request::Join { node, live: live(router).await },
+        MemberRequest::Announce(node) => {
             // The address was checked above.
             let _ = router.peers().learn(node.id, &node.peer_address, Source::Announcement);
             Request::Announce { node }
         }
-        Asked::Drain(node) => Request::Drain { node, live: live(router).await },
-        Asked::Resume(node) => Request::Resume { node },
-        Asked::Remove(node) => Request::Remove { node, live: live(router).await },
+        MemberRequest::Drain(node) => Request::Drain { node, live: live(router).await },
+        MemberRequest::Resume(node) => Request::Resume { node },
+        MemberRequest::Remove(node) => Request::Remove { node, live: live(router).await },
     };
     cluster::decide(router, request).await.map(NodeReply::Cluster)
 }
@@ -156,7 +156,7 @@ async fn announce(router: &Router, me: NodeInfo) {
             continue;
         }
         let nodes = [router.peers().reached(), vec![me.id]].concat();
-        let message = NodeMessage::Members(Asked::Announce(me.clone()));
+        let message = NodeMessage::Members(MemberRequest::Announce(me.clone()));
         if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) =
             messages::send_to(router, nodes[attempt % nodes.len()], message).await
         {

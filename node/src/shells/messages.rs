@@ -151,7 +151,7 @@ pub enum NodeMessage {
         revision: i64,
     },
     /// A request about the members, for any node.
-    Members(members::Asked),
+    Members(members::MemberRequest),
     /// Answered with the shard's commit index, when its leader has confirmed that it leads.
     Committed {
         shard: u16,

@@ -192,7 +192,34 @@ fn a_node_that_joins_replaces_a_dead_one_of_its_name_or_address() {
             Request::Announce { node: named("n2", 1) },
             Request::Announce { node: named("first", 1) },
         ],
-        expect![[""]],
+        expect![[r#"
+            "n1" joins at 10.0.0.1:7234, alive are []
+              Unavailable("the cluster does not know its members yet")
+            enroll 3 nodes
+              node 1 at Voter
+              node 2 at Voter
+              node 3 at Voter
+            enroll 1 nodes
+            "n3" joins at 10.0.0.9:7234, alive are [1, 2, 3]
+              FailedPrecondition("node 3 has the name n3, and is alive at 10.0.0.3:7234")
+            "n3" joins at 10.0.0.9:7234, alive are [1]
+              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
+            "n3" joins at 10.0.0.9:7234, alive are [1, 2]
+              node 3 at Leaving
+              node 4 at Learner
+            "other" joins at 10.0.0.9:7234, alive are [1, 2]
+              node 4 at Leaving
+              node 5 at Learner
+            "" joins at 10.0.0.8:7234, alive are [1, 2]
+              InvalidArgument("a node's name and addresses have 1 to 300 bytes")
+            "n8" joins at 10.0.0.8:7234, alive are [1, 2]
+              FailedPrecondition("node n8 reads feature level 0, the cluster writes 1: upgrade the node first")
+            node 1 is n1 at 10.0.0.1:7234
+            node 1 is n2 at 10.0.0.1:7234
+              FailedPrecondition("node 2 has the name n2 already")
+            node 1 is first at 10.0.0.1:7234
+              node 1 at Voter
+        "#]],
     );
 }
 
@@ -227,7 +254,53 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
             Request::AssignSlots { first: 4032, last: 4095, shard: 2 },
             Request::AssignSlots { first: 4032, last: 4096, shard: 2 },
         ],
-        expect![[""]],
+        expect![[r#"
+            enroll 3 nodes
+              node 1 at Voter
+              node 2 at Voter
+              node 3 at Voter
+            Drain { node: 1, live: [1, 2] }
+              FailedPrecondition("without node 1, 1 of 3 voters would be in service, which is no majority")
+            Drain { node: 1, live: [1, 2, 3] }
+              node 1 at Draining
+            Drain { node: 1, live: [2, 3] }
+            Drain { node: 2, live: [1, 2, 3] }
+              FailedPrecondition("node 1 is drained already; drain one node at a time")
+            Remove { node: 3, live: [1, 2, 3] }
+              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
+            Resume { node: 1 }
+              node 1 at Voter
+            Remove { node: 3, live: [1, 3] }
+              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
+            Remove { node: 3, live: [1, 2] }
+              node 3 at Leaving
+            Remove { node: 3, live: [] }
+            Left { node: 3 }
+              node 3 at Removed
+            Resume { node: 3 }
+              FailedPrecondition("node 3 was removed from the cluster")
+            "n3" joins at 10.0.0.3:7234, alive are [1, 2]
+              node 4 at Learner
+            Drain { node: 4, live: [1, 2, 4] }
+              FailedPrecondition("node 4 is joining or leaving, and cannot be drained")
+            Remove { node: 2, live: [1, 2, 4] }
+              node 2 at Leaving
+            Remove { node: 1, live: [1, 2, 4] }
+              FailedPrecondition("node 1 is the last voter")
+            Promote { node: 4 }
+              node 4 at Voter
+            Promote { node: 5 }
+              NotFound("node 5 is no member of the cluster")
+            Remove { node: 1, live: [1, 2, 4] }
+              node 1 at Leaving
+            RaiseFeatureLevel { level: 1 }
+            RaiseFeatureLevel { level: 2 }
+              FailedPrecondition("this build knows feature levels up to 1")
+            AssignSlots { first: 4032, last: 4095, shard: 2 }
+              SlotsAssigned { first: 4032, last: 4095, shard: 2 }
+            AssignSlots { first: 4032, last: 4096, shard: 2 }
+              InvalidArgument("slots 4032 to 4096 are no range below 4096")
+        "#]],
     );
 }
 

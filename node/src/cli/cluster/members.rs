@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{ask, ask_all, request};
 use crate::shells::{
-    members::Asked,
+    members::MemberRequest,
     messages::{NodeMessage, NodeReply},
 };
 
@@ -25,7 +25,7 @@ pub(super) struct Target {
 }
 
 async fn members(address: &str) -> Result<Vec<Member>> {
-    match request(address, NodeMessage::Members(Asked::List)).await? {
+    match request(address, NodeMessage::Members(MemberRequest::List)).await? {
         NodeReply::Members(members) => Ok(members),
         _ => bail!("the node is of another release"),
     }
@@ -67,7 +67,7 @@ pub(super) async fn list(address: &str, as_json: bool) -> Result<()> {
 }
 
 pub(super) async fn remove(address: &str, target: &Target) -> Result<()> {
-    let (node, witness) = change(address, target, Asked::Remove).await?;
+    let (node, witness) = change(address, target, MemberRequest::Remove).await?;
     let has = |group: &GroupStatus| group.voters.contains(&node) || group.learners.contains(&node);
     count_down(&witness, &format!("shards still have node {node}"), has).await?;
     while !ask(&witness).await?.removed.contains(&node) {
@@ -78,7 +78,7 @@ pub(super) async fn remove(address: &str, target: &Target) -> Result<()> {
 }
 
 pub(super) async fn drain(address: &str, target: &Target) -> Result<()> {
-    let (node, witness) = change(address, target, Asked::Drain).await?;
+    let (node, witness) = change(address, target, MemberRequest::Drain).await?;
     count_down(&witness, "shards still wait for another leader", |group| [0, node].contains(&group.leader))
         .await?;
     say!("node {node} is drained, and may be stopped");
@@ -86,13 +86,17 @@ pub(super) async fn drain(address: &str, target: &Target) -> Result<()> {
 }
 
 pub(super) async fn resume(address: &str, target: &Target) -> Result<()> {
-    let (node, _) = change(address, target, Asked::Resume).await?;
+    let (node, _) = change(address, target, MemberRequest::Resume).await?;
     say!("node {node} is not drained");
     Ok(())
 }
 
 /// Asks for a change of a node. Returns its number, and the address of a node at which the change can be watched.
-async fn change(address: &str, target: &Target, asked: fn(NodeId) -> Asked) -> Result<(NodeId, String)> {
+async fn change(
+    address: &str,
+    target: &Target,
+    asked: fn(NodeId) -> MemberRequest,
+) -> Result<(NodeId, String)> {
     let (members, named) = (members(address).await?, &target.node);
     let by_number = members.iter().find(|member| named.parse() == Ok(member.info.id));
     let member = by_number.or_else(|| members.iter().rfind(|member| member.info.name == *named));
