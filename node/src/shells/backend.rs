@@ -177,7 +177,12 @@ impl Backend for NodeBackend {
     }
 
     async fn call(&self, shard: u64, request: SubjectRequest, deadline: Instant) -> Result<Reply, CallError> {
-        let Some(shard) = self.router.shard(shard as u16) else { return Err(CallError::NotHere) };
+        // A leader that is leaving, or not in office yet, does nothing: the call may be made again, whatever it is.
+        let serves = self.router.leads(shard as u16)
+            && self.node.groups.get(shard).is_ok_and(|group| !group.is_closed());
+        let Some(shard) = self.router.shard(shard as u16).filter(|_| serves) else {
+            return Err(CallError::NotHere);
+        };
         match tokio::time::timeout_at(deadline, shard.call(request)).await {
             Ok(answer) => answer.map_err(CallError::from),
             Err(_) => Err(CallError::Lost),

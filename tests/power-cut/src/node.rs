@@ -52,6 +52,9 @@ pub fn cut(work: &Path, cuts: usize, random: &mut StdRng) -> Result<()> {
             with_node(&left, async |client| check(client, acknowledged).await)
                 .with_context(|| format!("event {at} of {}", recording.events.len()))?;
         }
+        cut::leave(&recording, 0, Flag::Holds, random, &left);
+        let blind = with_node(&left, async |client| check(client, CALLS + 1).await);
+        ensure!(blind.is_err(), "a lost call goes unnoticed: these cuts prove nothing");
         fs::remove_dir_all(&live)?;
     }
     Ok(())

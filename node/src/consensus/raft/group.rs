@@ -28,6 +28,11 @@ const READ_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a transfer of leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Before it, workers get so long to finish short tasks, and the shard to write down the starts of the others.
+const WIND_DOWN: Duration = Duration::from_millis(150);
+/// Then the proposals under way are waited for, so often and so long.
+const SETTLE_LOOKS_MAX: usize = 40;
+const SETTLE_LOOK_EVERY: Duration = Duration::from_millis(5);
 /// How long the library may take to hear that this node resigns.
 const RESIGN_TIMEOUT: Duration = Duration::from_millis(200);
 /// A voter that is further behind does not get the leadership: writes would wait for it to catch up.
@@ -54,6 +59,7 @@ struct Inner {
     leadership: watch::Receiver<Leadership>,
     /// What counts instead of the library's own view, which may stand still.
     heard: watch::Sender<Option<Leadership>>,
+    handover: watch::Sender<Handover>,
     proposals: Counter,
     failed: Counter,
     pending: Gauge,
@@ -74,6 +80,26 @@ impl Leadership {
     /// resigned in it.
     fn counts_in(&self, term: u64) -> bool {
         self.term > term || (self.term == term && self.leader.is_none())
+    }
+}
+
+/// How far a planned change of the leader has come. Its steps spare callers an unknown outcome; safety needs none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Handover {
+    #[default]
+    None,
+    /// Nothing should begin that only this leader would know of.
+    WindingDown,
+    /// Callers should wait for the next leader.
+    Closed,
+}
+
+/// Ends a handover, also one that is given up halfway.
+struct HandingOver<'a>(&'a watch::Sender<Handover>);
+
+impl Drop for HandingOver<'_> {
+    fn drop(&mut self) {
+        self.0.send_replace(Handover::None);
     }
 }
 
@@ -135,6 +161,7 @@ impl Group {
                 is_fit: true.into(),
                 leadership,
                 heard,
+                handover: watch::Sender::default(),
                 proposals: metrics.raft.proposals.get_or_create(&label).clone(),
                 failed: metrics.raft.proposals_failed.get_or_create(&label).clone(),
                 pending: metrics.raft.proposals_pending.get_or_create(&label).clone(),
@@ -223,6 +250,8 @@ impl Group {
         if to == self.inner.me {
             return Ok(());
         }
+        let _handing_over = self.wind_down().await;
+        self.may_hand_over(to)?;
         self.inner.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Fatal { group })?;
         let mut leadership = self.inner.leadership.clone();
         let moved = leadership.wait_for(|now| now.term > seen.term && now.leader.is_some());
@@ -232,6 +261,31 @@ impl Group {
             Ok(Ok(_)) | Err(_) => Err(TransferError::Timeout { group, to }),
             Ok(Err(_)) => Err(TransferError::Fatal { group }),
         }
+    }
+
+    async fn wind_down(&self) -> HandingOver<'_> {
+        let handing_over = HandingOver(&self.inner.handover);
+        handing_over.0.send_replace(Handover::WindingDown);
+        tokio::time::sleep(WIND_DOWN).await;
+        handing_over.0.send_replace(Handover::Closed);
+        for _ in 0..SETTLE_LOOKS_MAX {
+            tokio::time::sleep(SETTLE_LOOK_EVERY).await;
+            if self.inner.pending.get() == 0 {
+                break;
+            }
+        }
+        handing_over
+    }
+
+    /// Returns when no handover is under way.
+    pub async fn steady(&self) {
+        // The sender lives in `self`.
+        let _ = self.inner.handover.subscribe().wait_for(|handover| *handover == Handover::None).await;
+    }
+
+    /// Whether callers should wait for the next leader.
+    pub fn is_closed(&self) -> bool {
+        *self.inner.handover.borrow() == Handover::Closed
     }
 
     /// Settles whether this node may be elected. False if it is to be silent as a leader, since it has resigned.

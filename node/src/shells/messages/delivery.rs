@@ -200,6 +200,11 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
 }
 
 async fn answer_take(router: &Router, take: impl Into<SubjectRequest>) -> NodeReply {
+    let take = take.into();
+    if let Ok(group) = router.groups().get(router.shard_of_slot(take.subject().slot()).into()) {
+        // The next leader would not know that the task was handed out.
+        group.steady().await;
+    }
     match router.call(take).await {
         Ok(Reply::WorkflowTask(task)) => NodeReply::Task(HandedOut::Workflow(task).into()),
         Ok(Reply::ActivityTask(task)) => NodeReply::Task(HandedOut::Activity(task).into()),
