@@ -36,6 +36,7 @@ mod connections;
 pub mod disk_space;
 mod edge;
 mod files;
+mod neighbours;
 mod port;
 mod web;
 
@@ -302,7 +303,7 @@ pub async fn run(
         () = stop => None,
         formed = formed_for_ever => formed.err().map(anyhow::Error::from),
         error = recovering => Some(error.into()),
-        removed = raft::removed(&folder, &peers) => removed.err().map(anyhow::Error::from),
+        removed = neighbours::watch(&folder, &peers, &fitness) => removed.err().map(anyhow::Error::from),
         () = balancing => None,
         () = comparing => None,
         () = raft::give_way(groups.clone(), peers.clone(), fitness.clone()) => None,
@@ -370,6 +371,15 @@ pub async fn run(
             Err(anyhow::anyhow!("the stop took longer than {STOP_TIMEOUT:?} and was cut short"))
         }
     }
+}
+
+/// Fails if a port of the node is in use.
+pub(crate) fn check_ports(config: &Config) -> anyhow::Result<()> {
+    let always = [config.api.listen, config.peer.listen, config.metrics.listen];
+    for address in always.into_iter().chain(config.api.http_listen).chain(config.ui.listen) {
+        std::net::TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
+    }
+    Ok(())
 }
 
 /// Opens what the folder holds. What is damaged is cut or set aside where other members have it: they fill the
@@ -535,7 +545,7 @@ fn watch_readiness(
     health.check("recovered", move || of.recovering().borrow().clone().map_or(Ok(()), Err));
     let (of, me, operator) = (groups.clone(), peers.identity().node_id, fitness.clone());
     health.check("member", move || {
-        operator.check(Cause::Operator)?;
+        operator.check(Cause::Operator).and(operator.check(Cause::Network))?;
         shards_where(&of, "shards in which this node has no vote yet", |group| !group.voters().contains(&me))
     });
     let clock = fitness.clone();

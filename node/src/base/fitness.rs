@@ -44,6 +44,8 @@ pub enum Cause {
     Disk,
     /// It is drained, or leaves the cluster.
     Operator,
+    /// No other node can call it.
+    Network,
 }
 
 impl Cause {
@@ -51,6 +53,7 @@ impl Cause {
         match self {
             Cause::Clock => "clock",
             Cause::Disk => "disk",
+            Cause::Network => "network",
             Cause::Operator => "operator",
         }
     }
@@ -91,7 +94,7 @@ impl Fitness {
         metrics.register(|registry| registry.register("everlog_unfit_to_lead", help, unfit.clone()));
         let fitness = self.clone();
         metrics.on_scrape(move || {
-            for cause in [Cause::Clock, Cause::Disk, Cause::Operator] {
+            for cause in [Cause::Clock, Cause::Disk, Cause::Operator, Cause::Network] {
                 let label = KindLabel { kind: cause.name() };
                 unfit.get_or_create(&label).set(i64::from(fitness.check(cause).is_err()));
             }

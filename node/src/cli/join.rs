@@ -29,6 +29,8 @@ pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
     if !is_new && !may_have_grown {
         return Ok(());
     }
+    // A node that cannot start should not become a member.
+    crate::host::check_ports(config)?;
     let mut told = vec![String::new(); config.join.len()];
     loop {
         for (address, told) in config.join.iter().zip(&mut told) {

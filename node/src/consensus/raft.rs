@@ -42,7 +42,7 @@ pub use bootstrap::{Bootstrap, Obstacles, bootstrap, check_memory};
 pub use compare::compare_rows;
 pub use give_way::give_way;
 pub use group::{Group, Leadership, ReadError, TransferError};
-pub use membership::{Membership, Step, Wanted, removed};
+pub use membership::{Membership, Step, Wanted};
 pub use propose::{Applied, Proposal, ProposeError};
 pub use recovery::{Recovery, recover};
 

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use everlog_engine::base::{reject::Reject, time::Time};
 use everlog_raft_store::{KeyRange, View};
@@ -41,6 +41,7 @@ use crate::{
     shells::{
         barrier::{catch_up, committed, has_all, shards},
         cluster::CLUSTER_SHARD,
+        members::NO_MAJORITY,
         messages::{self, NodeMessage},
         router::Router,
     },
@@ -85,7 +86,7 @@ impl Cut {
                     return Ok(Cut { header: header(router), view });
                 }
             }
-            sleep(ATTEMPT_PAUSE).await;
+            ensure!(timeout(ATTEMPT_PAUSE, router.peers().cut_off()).await.is_err(), NO_MAJORITY);
         }
         Err(anyhow!("a shard has no leader, or this node is behind; `everlog cluster status` shows which"))
     }

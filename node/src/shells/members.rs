@@ -11,7 +11,7 @@ use std::{
 
 use everlog_engine::{
     base::reject::Reject,
-    cluster::{Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Request},
+    cluster::{Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Reply, Request},
 };
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,9 @@ use crate::{
 };
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const TRIES_MAX: usize = 10;
+pub const NO_MAJORITY: &str = "this node reaches no majority. Start the other nodes; if they are gone for good, see \
+                               `everlog cluster recover --help`";
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -80,7 +83,22 @@ pub async fn answer(router: &Router, asked: MemberRequest) -> Result<NodeReply, 
         MemberRequest::Resume(node) => Request::Resume { node },
         MemberRequest::Remove(node) => Request::Remove { node, live: live(router).await },
     };
-    cluster::decide(router, request).await.map(NodeReply::Cluster)
+    tokio::select! {
+        biased;
+        () = router.peers().cut_off() => Err(Reject::Unavailable(NO_MAJORITY.into())),
+        decided = decide_patiently(router, request) => decided.map(NodeReply::Cluster),
+    }
+}
+
+/// Waits out a change of the leader. A join that is repeated replaces the first one.
+async fn decide_patiently(router: &Router, request: Request) -> Result<Reply, Reject> {
+    for _ in 1..TRIES_MAX {
+        match cluster::decide(router, request.clone()).await {
+            Err(Reject::Unavailable(_)) => tokio::time::sleep(LOOK_EVERY).await,
+            decided => return decided,
+        }
+    }
+    cluster::decide(router, request).await
 }
 
 /// The nodes that a majority can count on now.
@@ -148,19 +166,26 @@ async fn remember(node: &Node, cluster: &Cluster) -> bool {
     matches!(written, Ok(Ok(())))
 }
 
-/// Corrects this node's entry in the list. Another node passes that on: no leader reaches a node that has moved.
+/// Corrects this node's entry in the list. The other nodes pass that on: no leader reaches a node that has moved.
 async fn announce(router: &Router, me: NodeInfo) {
-    for attempt in 0.. {
+    // After a kill, this node's own list may be old or empty until a leader reaches it.
+    let mut is_confirmed = router.peers().known().is_empty();
+    loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        if router.cluster().borrow().members.get(&me.id).is_none_or(|listed| listed.info == me) {
+        if is_confirmed
+            && router.cluster().borrow().members.get(&me.id).is_none_or(|listed| listed.info == me)
+        {
             continue;
         }
-        let nodes = [router.peers().reached(), vec![me.id]].concat();
-        let message = NodeMessage::Members(MemberRequest::Announce(me.clone()));
-        if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) =
-            messages::send_to(router, nodes[attempt % nodes.len()], message).await
+        let tell =
+            |node| messages::send_to(router, node, NodeMessage::Members(MemberRequest::Announce(me.clone())));
+        for answer in
+            futures::future::join_all(router.peers().reached().into_iter().chain([me.id]).map(tell)).await
         {
-            return tracing::error!(why, "the cluster refuses the name or the address of this node");
+            if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) = answer {
+                return tracing::error!(why, "the cluster refuses the name or the address of this node");
+            }
+            is_confirmed |= answer.is_ok();
         }
     }
 }

@@ -55,9 +55,14 @@ async fn three_nodes_become_five_and_three_again() -> Result<()> {
     fs::remove_dir_all(cluster.node(3).data_dir().join("log"))?;
     cluster.node(3).start()?;
     cluster.wait_ready().await?;
+
+    // A node moves to another address, and needs no `--join` there.
     cluster.node(added[0]).kill();
-    cluster.node(added[0]).arguments.clear();
-    cluster.node(added[0]).start()?;
+    cluster.node(added[0]).has_left = true;
+    let moved = cluster.add_machine(&["name='four'"])?;
+    fs::rename(cluster.node(added[0]).data_dir(), cluster.node(moved).data_dir())?;
+    cluster.node(moved).arguments.clear();
+    cluster.node(moved).start()?;
     cluster.wait_ready().await?;
     wait_voters(&cluster).await?;
     load.conclude(Some(&cluster)).await?;

@@ -46,20 +46,25 @@ pub(super) async fn list(address: &str, as_json: bool) -> Result<()> {
             (&it.info.name, &it.info.public_address)
         });
         let votes = status.groups.iter().filter(|group| group.voters.contains(&member.node_id)).count();
-        (member.node_id, name, &member.peer_address, api, state, votes)
+        let is_reached = member.node_id == status.node_id || status.reaches.contains(&member.node_id);
+        (member.node_id, name, &member.peer_address, api, state, votes, is_reached)
     });
     if as_json {
-        let members = rows.map(|(node, name, peer, api, state, votes)| {
-            json!({ "node": node, "name": name, "peer": peer, "api": api, "state": state, "votes": votes })
+        let members = rows.map(|(node, name, peer, api, state, votes, is_reached)| {
+            json!({
+                "node": node, "name": name, "peer": peer, "api": api, "state": state, "votes": votes,
+                "reached": is_reached,
+            })
         });
         say!("{:#}", json!({ "cluster": status.cluster_id, "members": members.collect::<Vec<_>>() }));
         return Ok(());
     }
     say!("cluster {}", status.cluster_id);
     say!("{:<5} {:<22} {:<22} {:<22} {:<9} VOTES IN", "NODE", "NAME", "PEER", "API", "STATE");
-    for (node, name, peer, api, state, votes) in rows {
+    for (node, name, peer, api, state, votes, is_reached) in rows {
+        let silence = if is_reached { "" } else { "; does not answer" };
         say!(
-            "{node:<5} {name:<22} {peer:<22} {api:<22} {state:<9} {votes} of {} shards",
+            "{node:<5} {name:<22} {peer:<22} {api:<22} {state:<9} {votes} of {} shards{silence}",
             status.groups.len()
         );
     }
@@ -87,7 +92,7 @@ pub(super) async fn drain(address: &str, target: &Target) -> Result<()> {
 
 pub(super) async fn resume(address: &str, target: &Target) -> Result<()> {
     let (node, _) = change(address, target, MemberRequest::Resume).await?;
-    say!("node {node} is not drained");
+    say!("node {node} may lead again");
     Ok(())
 }
 
@@ -112,7 +117,10 @@ async fn change(
 async fn count_down(address: &str, what: &str, is_left: impl Fn(&GroupStatus) -> bool) -> Result<()> {
     let mut told = 0;
     loop {
-        let status = ask(address).await.context("the change goes on; `everlog cluster members` shows it")?;
+        let status = ask(address)
+            .await
+            .ok()
+            .context("the watched node is gone; the change goes on without this command")?;
         match status.groups.iter().filter(|group| is_left(group)).count() {
             0 => return Ok(()),
             left if left == told => {}

@@ -11,16 +11,12 @@ use everlog_raft_store::Member;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ChangeMembers, Instant as _};
 
-use super::{Error, Group};
-use crate::consensus::folder::Folder;
-use crate::consensus::peer::Peers;
+use super::Group;
 
 /// A node is level if it is at most so many entries behind, and has answered within so long.
 const LAG_MAX: u64 = 256;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a node asks the others whether it still belongs to them.
-const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// The members of a group, as this node knows them.
 #[derive(Clone, Debug, Default)]
@@ -115,20 +111,6 @@ impl Group {
         };
         let changed = tokio::time::timeout(STEP_TIMEOUT, self.raft().change_membership(change, false)).await;
         changed.map_err(|late| late.to_string())?.map(drop).map_err(|error| error.to_string())
-    }
-}
-
-/// Returns when this node was removed from the cluster, and its folder knows. No group tells a former member.
-pub async fn removed(folder: &Folder, peers: &Peers) -> Result<(), Error> {
-    let me = peers.identity().node_id;
-    loop {
-        tokio::time::sleep(ASK_EVERY).await;
-        if peers.statuses().await.values().any(|status| status.removed.contains(&me)) {
-            tracing::warn!(
-                "this node was removed from the cluster, and stops; its data folder can be deleted"
-            );
-            return Ok(folder.remember_members(BTreeMap::new(), [me].into())?);
-        }
     }
 }
 
