@@ -336,7 +336,11 @@ pub async fn run(
     draining.store(true, Ordering::Relaxed);
     let stopped = tokio::time::timeout(STOP_TIMEOUT, async {
         if failed.is_none() {
-            let handed_over = raft::hand_over(&groups, &peers);
+            let handed_over = async {
+                raft::hand_over(&groups, &peers).await;
+                // A leadership may have been on its way here.
+                raft::hand_over(&groups, &peers).await;
+            };
             if tokio::time::timeout(HAND_OVER_TIMEOUT, handed_over).await.is_err() {
                 tracing::warn!("not all leaderships were handed over in time");
             }

@@ -133,7 +133,7 @@ pub async fn follow(router: Router, node: Node) {
         }
     };
     tokio::select! {
-        _ = futures::future::join3(connecting, changing, announce(&router, describe(&node.config))) => {}
+        _ = futures::future::join3(connecting, changing, announce(&router, &node)) => {}
         () = crate::base::risen(&mut stopping) => {}
     }
 }
@@ -167,11 +167,14 @@ async fn remember(node: &Node, cluster: &Cluster) -> bool {
 }
 
 /// Corrects this node's entry in the list. The other nodes pass that on: no leader reaches a node that has moved.
-async fn announce(router: &Router, me: NodeInfo) {
+async fn announce(router: &Router, node: &Node) {
+    let me = describe(&node.config);
     // After a kill, this node's own list may be old or empty until a leader reaches it.
     let mut is_confirmed = router.peers().known().is_empty();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
+        // The others may have heard another address meanwhile.
+        is_confirmed &= node.fitness.check(Cause::Network).is_ok();
         if is_confirmed
             && router.cluster().borrow().members.get(&me.id).is_none_or(|listed| listed.info == me)
         {

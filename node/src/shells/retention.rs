@@ -3,7 +3,7 @@
 //! A run that closes notes when it is to go, and that is all it takes while the retention stays. The leader of shard 0
 //! looks for runs that have outlived the present one: when it sees it shortened, and now and then in any case.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use everlog_engine::base::{reject::Reject, time::Time};
 use tokio::time::Instant;
@@ -22,15 +22,25 @@ const PAGE_RUNS: usize = 100;
 /// Sweeps for ever.
 pub async fn enforce(router: Router) {
     let (mut before, mut swept) = (router.cluster().borrow().clone(), Instant::now());
+    // On every node, since any of them may be the next leader.
+    let mut pending = BTreeSet::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let (now, is_due) = (router.cluster().borrow().clone(), swept.elapsed() > SWEEP_EVERY);
         for (id, namespace) in &now.namespaces {
             let is_shorter = before.namespaces.get(id).is_some_and(|old| namespace.retention < old.retention);
-            if (is_due || is_shorter)
-                && let Err(reject) = sweep(&router, id).await
-            {
-                tracing::debug!(namespace = namespace.name, ?reject, "old runs stay until the next sweep");
+            if is_due || is_shorter {
+                pending.insert(id.clone());
+            }
+        }
+        pending.retain(|id| now.namespaces.contains_key(id));
+        for id in pending.clone() {
+            match sweep(&router, &id).await {
+                Ok(true) => {
+                    pending.remove(&id);
+                }
+                Ok(false) => break,
+                Err(reject) => tracing::debug!(namespace_id = id, ?reject, "a sweep is tried again"),
             }
         }
         if is_due {
@@ -40,13 +50,16 @@ pub async fn enforce(router: Router) {
     }
 }
 
-async fn sweep(router: &Router, namespace_id: &str) -> Result<(), Reject> {
+/// Whether the sweep came to its end.
+async fn sweep(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
     let mut after = Vec::new();
     while router.leads(CLUSTER_SHARD) && router.clock().is_certain() {
         // An operator who takes a mistake back stops the deletion.
         cluster::refresh(router).await?;
         let retention = router.cluster().borrow().namespace_by_id(namespace_id)?.retention;
-        let Some(limit) = router.clock().time().since(Time(0)).checked_sub(retention) else { break };
+        let Some(limit) = router.clock().time().since(Time(0)).checked_sub(retention) else {
+            return Ok(true);
+        };
         let query = format!("CloseTime < '{}' AND ({ALL_DIVISIONS})", (Time(0) + limit).proto());
         let query = ListQuery {
             namespace_id: namespace_id.to_owned(),
@@ -57,8 +70,10 @@ async fn sweep(router: &Router, namespace_id: &str) -> Result<(), Reject> {
         };
         let page = list::of_cluster(router, query).await?;
         delete_runs(router, namespace_id, &page).await?;
-        let Some(next) = page.rows.last().map(|row| row.sort_key.clone()).or(page.read_to) else { break };
+        let Some(next) = page.rows.last().map(|row| row.sort_key.clone()).or(page.read_to) else {
+            return Ok(true);
+        };
         after = next;
     }
-    Ok(())
+    Ok(false)
 }

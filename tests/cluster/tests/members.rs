@@ -40,7 +40,11 @@ async fn three_nodes_become_five_and_three_again() -> Result<()> {
     cluster.wait_ready().await?;
 
     admin::run(&cluster, &["drain", "1"]).await?;
-    ensure!(!cluster.leaders().await.values().any(|leader| *leader == 1), "a drained node leads");
+    // A leadership that was on its way there moves on.
+    while cluster.leaders().await.values().any(|leader| *leader == 1) {
+        ensure!(load.recorder.now() < 3 * END_LIMIT, "a drained node leads");
+        load.run(A_WHILE / 10).await;
+    }
     refused(admin::run(&cluster, &["drain", "four"]).await, "one node at a time")?;
     admin::run(&cluster, &["resume", "1"]).await?;
     remove(&mut cluster, 1, "1").await?;

@@ -33,7 +33,15 @@ async fn wait_total(cluster: &Cluster, figure: &str, label: &str, expected: u64)
 async fn figures_count_everything_once() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let backups = format!("backup.folder='{}'", backups.path().display());
-    let cluster = Cluster::start_with(&["raft.shards=2", "raft.balance_ms=0", &backups]).await?;
+    // Leaders stay: an end that is committed across an election is not counted.
+    let cluster = Cluster::start_with(&[
+        "raft.shards=2",
+        "raft.balance_ms=0",
+        "raft.election_min_ms=3000",
+        "raft.election_max_ms=4000",
+        &backups,
+    ])
+    .await?;
     let (api, recorder) = (cluster.api()?, Recorder::new());
     let program: Program = "t1".parse().map_err(anyhow::Error::msg)?;
     for node in 0..WORKFLOWS as usize {

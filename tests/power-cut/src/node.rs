@@ -54,7 +54,8 @@ pub fn cut(work: &Path, cuts: usize, random: &mut StdRng) -> Result<()> {
         }
         cut::leave(&recording, 0, Flag::Holds, random, &left);
         let blind = with_node(&left, async |client| check(client, CALLS + 1).await);
-        ensure!(blind.is_err(), "a lost call goes unnoticed: these cuts prove nothing");
+        let code = blind.err().and_then(|error| error.downcast_ref().map(tonic::Status::code));
+        ensure!(code == Some(tonic::Code::NotFound), "a lost call goes unnoticed: these cuts prove nothing");
         fs::remove_dir_all(&live)?;
     }
     Ok(())

@@ -13,7 +13,7 @@ use everlog_proto::cluster::StatusReply;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Group, Groups};
+use super::{Group, Groups, TransferError};
 use crate::base::clock::Clock;
 use crate::base::risen;
 use crate::consensus::peer::Peers;
@@ -74,6 +74,8 @@ pub async fn hand_over(groups: &Groups, peers: &Peers) {
             }
             match group.transfer_leader(to).await {
                 Ok(()) => tracing::info!(group = group.id(), to, "leadership handed over"),
+                // The voter fell behind while this node wound down, and the library has not been asked.
+                Err(TransferError::Behind { .. } | TransferError::Silent { .. }) => continue,
                 Err(error) => {
                     tracing::warn!(group = group.id(), to, %error, "leadership was not handed over")
                 }
