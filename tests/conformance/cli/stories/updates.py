@@ -5,6 +5,8 @@ from ..case import story
 
 def start(t, name=""):
     t.quietly(f"workflow start --type Box --task-queue {t.queue} -w {t.id}{name}")
+    # An update that meets the first task has another history than one that comes after it.
+    t.until(f"workflow show -w {t.id}{name} -o json", "EVENT_TYPE_WORKFLOW_TASK_COMPLETED")
 
 
 def with_start(t, verb, name, *more):
