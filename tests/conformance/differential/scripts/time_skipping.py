@@ -169,6 +169,7 @@ def no_propagation(t):
     t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=t.other("child"))
     t.describe(t.other("child"))
     t.terminate(t.other("child"))
+    t.until_event("CHILD_WORKFLOW_EXECUTION_TERMINATED")
 
 
 @script
