@@ -3,6 +3,7 @@
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -11,8 +12,12 @@ const EVERLOG: &str = env!("CARGO_BIN_EXE_everlog");
 /// A debug build on a busy machine.
 const TEST_MAX: Duration = Duration::from_secs(240);
 
+/// Two demos that start at the same moment may find the same port free.
+static ALONE: Mutex<()> = Mutex::new(());
+
 #[test]
 fn a_small_demo_ends_well_and_its_table_adds_up() {
+    let _alone = ALONE.lock();
     let folder = tempfile::tempdir().expect("a folder");
     let arguments = ["--workflows", "10", "--seconds", "8", "--kills", "1", "--seed", "7", "--json"];
     let mut demo = demo(folder.path(), &arguments);
@@ -56,13 +61,16 @@ fn a_small_demo_ends_well_and_its_table_adds_up() {
 
 #[test]
 fn an_interrupt_ends_everything_and_leaves_nothing() {
+    let _alone = ALONE.lock();
     let folder = tempfile::tempdir().expect("a folder");
     let mut demo = demo(folder.path(), &["--workflows", "3", "--seconds", "600", "--kills", "0"]);
     // Until the processes are shown; a line is `node 1    process 4711   API at ..`.
     let mut processes = Vec::new();
     let mut lines = BufReader::new(demo.stdout.take().expect("a pipe")).lines();
     while processes.len() < 5 {
-        let line = lines.next().expect("the demo goes on").expect("reads");
+        let Some(Ok(line)) = lines.next() else {
+            panic!("the demo has ended: {:?}", demo.wait_with_output())
+        };
         let mut words = line.split_whitespace().skip_while(|word| *word != "process").skip(1);
         processes.extend(words.next().and_then(|word| word.parse::<u32>().ok()));
     }
