@@ -16,7 +16,7 @@ pub mod http;
 pub mod methods;
 pub mod route;
 pub mod status;
-mod ui;
+pub mod ui;
 
 #[cfg(test)]
 mod stories;

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use everlog_raft_store::{Error as StoreError, Machine, Store, Trouble};
 use futures::future::BoxFuture;
-use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tonic::service::Routes;
@@ -51,6 +50,7 @@ const READY_QUORUM_AGE_MAX: Duration = Duration::from_secs(3);
 /// How long each part of a stop may take; together they stay below [`STOP_TIMEOUT`].
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const TRACES_TIMEOUT: Duration = Duration::from_millis(500);
 /// A stop that takes longer is cut short: a supervisor would do it less gently.
 const STOP_TIMEOUT: Duration = Duration::from_secs(9);
 /// A full disk is waited for so long. Then the node stops: others can do its work, and a supervisor hears
@@ -73,6 +73,8 @@ pub struct Node {
     pub groups: Groups,
     pub peers: Peers,
     pub disk_space: DiskSpace,
+    /// Answers operators.
+    pub admin: Admin,
     /// Becomes true when the node begins to stop.
     pub stopping: watch::Receiver<bool>,
 }
@@ -135,10 +137,10 @@ pub async fn run(
     let config = Arc::new(config);
     let clock = application.clock();
     let metrics = Metrics::new();
+    let traces = crate::base::traces::start(config.node_id).context("traces cannot be exported")?;
     let health = Health::default();
     health.report(&metrics);
-    let build = metrics.add("everlog_build_info", "The version of this node", Family::<_, Gauge>::default());
-    build.get_or_create(&[("version", env!("CARGO_PKG_VERSION"))]).set(1);
+    metrics::process::report(&metrics);
     let serving = Arc::new(AtomicBool::new(false));
     let serves = serving.clone();
     // Asked from the first moment: the port of the checks is open before there is anything to check.
@@ -198,28 +200,13 @@ pub async fn run(
     }
     raft::check_memory(&folder, &groups, !others.is_empty()).await?;
     let disk_space = DiskSpace::default();
-    let node = Node {
-        config: config.clone(),
-        clock: clock.clone(),
-        metrics: metrics.clone(),
-        health: health.clone(),
-        identity: identity.clone(),
-        folder: folder.clone(),
-        fitness: fitness.clone(),
-        store: store.clone(),
-        groups: groups.clone(),
-        peers: peers.clone(),
-        disk_space: disk_space.clone(),
-        stopping: stopping.clone(),
-    };
-
     let draining = Arc::new(AtomicBool::new(false));
     let (initialize, requested) = watch::channel(forms_cluster(&config));
     let (obstacles, seen_obstacles) = watch::channel(Obstacles::default());
     let admin = Admin {
         me: config.me(),
         configured: config.members(),
-        identity,
+        identity: identity.clone(),
         folder: folder.clone(),
         groups: groups.clone(),
         peers: peers.clone(),
@@ -231,6 +218,22 @@ pub async fn run(
         initialize,
         obstacles: seen_obstacles,
     };
+    let node = Node {
+        config: config.clone(),
+        clock: clock.clone(),
+        metrics: metrics.clone(),
+        health: health.clone(),
+        identity,
+        folder: folder.clone(),
+        fitness: fitness.clone(),
+        store: store.clone(),
+        groups: groups.clone(),
+        peers: peers.clone(),
+        disk_space: disk_space.clone(),
+        admin: admin.clone(),
+        stopping: stopping.clone(),
+    };
+
     let peer_routes = peer::routes(&peers, Arc::new(groups.clone()), admin);
     let peer_connections = peer_port.listen(shares.peer, &figures)?;
     let peer_server = tokio::spawn(api::serve_peers(peer_connections, peer_routes, closed.clone()));
@@ -305,6 +308,9 @@ pub async fn run(
         error = recovering => Some(error.into()),
         removed = neighbours::watch(&folder, &peers, &fitness) => removed.err().map(anyhow::Error::from),
         () = balancing => None,
+        () = raft::inform_observers(&groups, &peers) => None,
+        () = groups.log_leaders() => None,
+        error = watch_feature_level(&folder, &node.identity) => Some(error),
         () = comparing => None,
         () = raft::give_way(groups.clone(), peers.clone(), fitness.clone()) => None,
         () = disk_space::watch(
@@ -366,6 +372,11 @@ pub async fn run(
         close_store(&store, folder.path()).await
     })
     .await;
+    if let Some(traces) = traces {
+        // The last spans are not worth a longer wait.
+        let _ = tokio::time::timeout(TRACES_TIMEOUT, tokio::task::spawn_blocking(move || traces.shutdown()))
+            .await;
+    }
     match (failed, stopped) {
         (Some(error), _) => Err(error),
         (None, Ok(closed)) => closed,
@@ -500,6 +511,20 @@ async fn watch_store(store: &Store, folder: &Path) -> anyhow::Error {
     }
 }
 
+/// Keeps the folder from an older build once the cluster has moved on. Returns if this build is such a one.
+async fn watch_feature_level(folder: &Folder, identity: &Identity) -> anyhow::Error {
+    let mut kept = folder.feature_level();
+    loop {
+        if identity.feature_level() > kept {
+            kept = identity.feature_level();
+            if let Err(error) = folder.raise_feature_level(kept) {
+                return error.into();
+            }
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
+}
+
 /// What an operator is told of a store that stopped the node.
 fn stopped_by(trouble: &Trouble, folder: &Path) -> anyhow::Error {
     if trouble.is_full {
@@ -550,7 +575,7 @@ fn watch_readiness(
     let (of, me, operator) = (groups.clone(), peers.identity().node_id, fitness.clone());
     health.check("member", move || {
         operator.check(Cause::Operator).and(operator.check(Cause::Network))?;
-        shards_where(&of, "shards in which this node has no vote yet", |group| !group.voters().contains(&me))
+        if of.members().contains_key(&me) { Ok(()) } else { Err("the node is no member yet".to_owned()) }
     });
     let clock = fitness.clone();
     health.check("clock", move || clock.check(Cause::Clock));
@@ -567,7 +592,9 @@ fn watch_readiness(
     health.check("applied", move || {
         shards_where(&of, "shards that are behind", |group| {
             let status = group.status();
-            status.commit_index > status.applied_index + READY_LAG_MAX
+            // Nobody waits for a shard that is on its way here.
+            let is_needed = group.id() == 0 || status.voters.contains(&me);
+            is_needed && status.commit_index > status.applied_index + READY_LAG_MAX
         })
     });
 }
@@ -584,7 +611,11 @@ fn is_led(group: &Group, peers: &Peers) -> bool {
     let leadership = *group.leadership().borrow();
     match leadership.leader {
         None => false,
-        Some(leader) if leader != peers.identity().node_id => peers.up_for(leader, Duration::ZERO),
+        Some(leader) if leader != peers.identity().node_id => {
+            let is_heard =
+                !group.is_observer() || group.notice_age().is_some_and(|age| age <= READY_QUORUM_AGE_MAX);
+            is_heard && peers.up_for(leader, Duration::ZERO)
+        }
         Some(_) if !leadership.is_me => false,
         Some(_) => {
             group.voters().len() == 1 || group.quorum_age().is_some_and(|age| age <= READY_QUORUM_AGE_MAX)

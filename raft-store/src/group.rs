@@ -106,6 +106,10 @@ impl LogStore {
         (log.purged.map(|log_id| log_id.index), log.last.map(|log_id| log_id.index))
     }
 
+    pub(crate) fn last(&self) -> Option<LogIdOf<Types>> {
+        self.lock().last
+    }
+
     /// The oldest segment that holds an entry of this group, and the bytes of all entries.
     pub(crate) fn needs(&self) -> (Option<u64>, u64) {
         let log = self.lock();

@@ -8,7 +8,6 @@ use std::{
     io,
 };
 
-use bytes::Bytes;
 use futures::stream;
 use openraft::{
     EntryPayload, Membership, RaftLogReader,
@@ -17,21 +16,28 @@ use openraft::{
     type_config::alias::{EntryOf, LogIdOf},
 };
 
-use crate::{Batch, Member, Payload, StateMachine, Types, Value};
+use crate::{Batch, Member, Payload, StateMachine, Types};
 
 impl StateMachine {
-    /// Whether the group has neither rows nor entries.
-    pub fn is_empty(&self) -> bool {
-        self.mark.applied.is_none() && self.log.extent().1.is_none()
+    /// The index of the last entry that this store has of the group, as rows or in its log, with its term first.
+    pub fn last_entry(&self) -> Option<(u64, u64)> {
+        let last = self.mark.applied.max(self.log.last()).filter(|_| !self.mark.is_hollow);
+        last.map(|log_id| (log_id.leader_id.term, log_id.index))
     }
 
-    /// Adds a row that no entry wrote. It may belong to any group.
-    pub async fn import(&mut self, key: Vec<u8>, value: Bytes) -> io::Result<()> {
+    /// Writes rows that no entry of this log wrote. They may belong to any group.
+    pub async fn import(&mut self, write: impl FnOnce(&mut Batch)) -> io::Result<()> {
         self.tables.room().await?;
         let mut batch = Batch::new(self.tables.clone());
-        batch.put(key, Value::Bytes(value));
+        write(&mut batch);
         self.tables.commit(self.group, batch, self.mark.clone());
         Ok(())
+    }
+
+    /// Takes the rows that another store has of the group. Follows [`apply_log`](Self::apply_log) of both.
+    pub async fn copy_from(&mut self, other: &mut StateMachine) -> io::Result<()> {
+        let theirs = other.get_current_snapshot().await?.ok_or(io::ErrorKind::NotFound)?;
+        self.install_snapshot(&self.meta(), theirs.snapshot).await
     }
 
     /// Applies the rest of the log, committed or not: any entry of it may have been acknowledged.

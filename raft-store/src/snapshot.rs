@@ -44,6 +44,7 @@ pub struct SnapshotData {
 enum State {
     /// Nobody was meant to read it.
     Unreadable,
+    Hollow,
     /// The rows are where they were, and stay there until this is let go.
     Pinned(Source),
     File(Arc<NewFile>),
@@ -63,6 +64,16 @@ impl SnapshotData {
         SnapshotData::with(State::Unreadable)
     }
 
+    /// A snapshot without the rows, for a node that is no member of the group. It removes the rows that the node has.
+    /// Entries write none until a whole snapshot is installed.
+    pub fn hollow() -> SnapshotData {
+        SnapshotData::with(State::Hollow)
+    }
+
+    pub(crate) fn is_hollow(&self) -> bool {
+        matches!(*self.lock(), State::Hollow)
+    }
+
     pub(crate) fn pinned(source: Source) -> SnapshotData {
         SnapshotData::with(State::Pinned(source))
     }
@@ -78,7 +89,7 @@ impl SnapshotData {
     /// The file's bytes in order, for sending. The first of them takes as long as the rows take to write:
     /// read this on a thread that may block.
     pub fn chunks(&self) -> io::Result<impl Iterator<Item = io::Result<Bytes>> + Send + use<>> {
-        if let State::Unreadable = *self.lock() {
+        if let State::Unreadable | State::Hollow = *self.lock() {
             return Err(unreadable());
         }
         let mut data = Some(self.clone());
@@ -118,7 +129,7 @@ impl SnapshotData {
                 return match &*state {
                     State::File(file) => Ok(file.clone()),
                     State::Failed(why) => Err(io::Error::other(why.clone())),
-                    State::Unreadable | State::Pinned(_) => Err(unreadable()),
+                    State::Unreadable | State::Pinned(_) | State::Hollow => Err(unreadable()),
                 };
             }
         };
@@ -139,6 +150,7 @@ impl fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match &*self.lock() {
             State::Unreadable => "SnapshotData(unreadable)",
+            State::Hollow => "SnapshotData(hollow)",
             State::Pinned(_) => "SnapshotData(pinned)",
             State::File(_) => "SnapshotData(file)",
             State::Failed(_) => "SnapshotData(failed)",
@@ -200,13 +212,19 @@ impl Installation<'_> {
         let failed = Error::io("a snapshot");
         let file = self.own(snapshot).map_err(failed)?;
         check(&self.ranges, &file.open()?)?;
-        self.flusher.install(self.tables, &file, self.ranges, self.group, &self.mark)?;
-        self.metrics.installed.fetch_add(1, Ordering::Relaxed);
+        let cleared = if self.tables.is_hollow(self.group) { Vec::new() } else { self.ranges };
+        self.flusher.install(self.tables, &file, cleared, self.group, &self.mark)?;
+        self.metrics.installed.fetch_add(u64::from(!self.mark.is_hollow), Ordering::Relaxed);
         Ok(())
     }
 
     /// The snapshot as a file of this store.
     fn own(&self, snapshot: &SnapshotData) -> io::Result<Arc<NewFile>> {
+        if snapshot.is_hollow() {
+            let file = self.flusher.shelf.new_file()?;
+            file.writer().finish(About::default())?;
+            return Ok(Arc::new(file));
+        }
         let file = snapshot.file()?;
         if self.flusher.shelf.has(&file) {
             return Ok(file);

@@ -39,12 +39,12 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    fn meta(&self) -> SnapshotMetaOf<Types> {
+    pub(crate) fn meta(&self) -> SnapshotMetaOf<Types> {
         meta(&self.mark)
     }
 }
 
-fn meta(mark: &Mark) -> SnapshotMetaOf<Types> {
+pub(crate) fn meta(mark: &Mark) -> SnapshotMetaOf<Types> {
     SnapshotMetaOf::<Types> { last_log_id: mark.applied, last_membership: (*mark.membership).clone() }
 }
 
@@ -69,6 +69,7 @@ impl RaftStateMachine<Types> for StateMachine {
             let mut batch = Batch::new(self.tables.clone());
             let reply = match entry.payload {
                 EntryPayload::Blank => Bytes::new(),
+                EntryPayload::Normal(_) if self.mark.is_hollow => Bytes::new(),
                 EntryPayload::Normal(payload) => {
                     let term = log_id.leader_id.term;
                     // A panic would end the library's task in silence: the group would look alive.
@@ -109,6 +110,7 @@ impl RaftStateMachine<Types> for StateMachine {
             applied: meta.last_log_id,
             membership: Arc::new(meta.last_membership.clone()),
             installed: meta.last_log_id.map(|log_id| log_id.index),
+            is_hollow: snapshot.is_hollow(),
         };
         let (tables, flusher, metrics) = (self.tables.clone(), self.flusher.clone(), self.metrics.clone());
         let (group, ranges, installed) = (self.group, self.machine.ranges(self.group), mark.clone());
@@ -129,6 +131,9 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, SnapshotData>>, io::Error> {
         if self.mark.applied.is_none() {
             return Ok(None);
+        }
+        if self.mark.is_hollow {
+            return Ok(Some(SnapshotOf::<Types, _> { meta: self.meta(), snapshot: SnapshotData::hollow() }));
         }
         let snapshot = SnapshotData::pinned(Source {
             group: self.group,

@@ -11,7 +11,11 @@ use std::{
         atomic::{AtomicBool, AtomicU64},
     },
     thread::JoinHandle,
+    time::Instant,
 };
+
+use bytes::Bytes;
+use openraft::{EntryPayload, RaftLogReader as _, type_config::alias::SnapshotMetaOf};
 
 use crate::{
     Error, Trouble,
@@ -22,7 +26,7 @@ use crate::{
     group::LogStore,
     running_hash::{RunningHash, SpanHash},
     snapshot::{SnapshotMetrics, SnapshotWriter},
-    state::StateMachine,
+    state::{self, StateMachine},
     table::{
         OrderedTable, Tables,
         checkpoint::{self, CheckpointOptions, Checkpointer, Flusher},
@@ -31,7 +35,7 @@ use crate::{
         shelf::Shelf,
         sled_table::SledTable,
     },
-    types::Machine,
+    types::{Machine, Types},
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
 };
 
@@ -166,14 +170,23 @@ impl Store {
             _lock: lock,
         });
         let weak = Arc::downgrade(&inner);
+        let mut quiet = tidy::Quiet::new(options.checkpoint.every);
         let tidy = Box::new(move |is_wanted| {
             if let Some(inner) = weak.upgrade() {
+                inner.shrink_if_quiet(&mut quiet);
                 inner.tidy(is_wanted);
             }
         });
         let checkpointer =
             Checkpointer { tables: tables.clone(), flusher, options: options.checkpoint, tidy };
-        let compactor = Compactor { tables, shelf, settler, options: options.checkpoint, is_settling };
+        let compactor = Compactor {
+            tables,
+            shelf,
+            settler,
+            options: options.checkpoint,
+            is_settling,
+            reclaimed: Instant::now(),
+        };
         let checkpointer = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
         inner.threads().push(checkpointer);
         inner.threads().push(compactor.start().map_err(Error::io("the compaction thread"))?);
@@ -228,6 +241,26 @@ impl Store {
 
     pub fn tables(&self) -> Tables {
         self.inner.tables.clone()
+    }
+
+    /// The last entry that a group has applied, and its members at that entry.
+    pub fn position(&self, group: u64) -> SnapshotMetaOf<Types> {
+        state::meta(&self.inner.tables.mark(group).unwrap_or_default())
+    }
+
+    /// The term of an entry, and its bytes if a shard proposed it.
+    ///
+    /// # Errors
+    ///
+    /// `NotFound` if the log does not have it.
+    pub async fn entry(&self, group: u64, index: u64) -> io::Result<(u64, Option<Bytes>)> {
+        let mut log = self.inner.groups().get(&group).cloned().ok_or(io::ErrorKind::NotFound)?;
+        let entry = log.try_get_log_entries(index..=index).await?.pop().ok_or(io::ErrorKind::NotFound)?;
+        let bytes = match entry.payload {
+            EntryPayload::Normal(payload) => Some(payload.bytes),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        };
+        Ok((entry.log_id.leader_id.term, bytes))
     }
 
     /// What the entries of a group have written, from a span on, for comparison with other members.

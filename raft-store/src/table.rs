@@ -151,6 +151,8 @@ pub(crate) struct Mark {
     pub(crate) membership: Arc<StoredMembershipOf<Types>>,
     /// The index of the last snapshot that was installed: the log need not hold entries up to here.
     pub(crate) installed: Option<u64>,
+    /// The node has the group's position and members, and none of its rows.
+    pub(crate) is_hollow: bool,
 }
 
 impl Mark {
@@ -159,14 +161,14 @@ impl Mark {
     }
 
     pub(crate) fn encode(&self) -> Result<Bytes, Error> {
-        let encoded = codec::encode(&(self.applied, &*self.membership, self.installed));
+        let encoded = codec::encode(&(self.applied, &*self.membership, self.installed, self.is_hollow));
         encoded.map(Bytes::from).map_err(|error| Error::Tables(error.to_string()))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Mark, Error> {
         let unreadable = |error| Error::Tables(format!("how far a group's rows are: {error}"));
-        let (applied, membership, installed) = codec::decode(bytes).map_err(unreadable)?;
-        Ok(Mark { applied, membership: Arc::new(membership), installed })
+        let (applied, membership, installed, is_hollow) = codec::decode(bytes).map_err(unreadable)?;
+        Ok(Mark { applied, membership: Arc::new(membership), installed, is_hollow })
     }
 }
 
@@ -294,6 +296,11 @@ impl Tables {
     /// The index up to which a group's rows reflect its log, or none if nothing was applied yet.
     pub fn applied(&self, group: u64) -> Option<u64> {
         self.layers().marks.get(&group).and_then(Mark::index)
+    }
+
+    /// Whether the last snapshot of a group was [hollow](crate::SnapshotData::hollow).
+    pub fn is_hollow(&self, group: u64) -> bool {
+        self.layers().marks.get(&group).is_some_and(|mark| mark.is_hollow)
     }
 
     /// Bytes in memory that no checkpoint has moved yet, roughly.

@@ -33,6 +33,9 @@ use writer::Standing;
 
 use crate::{Error, Trouble, disk::Disk};
 
+/// Of the first segment, since a node starts often, and of the one in which a quiet log goes on.
+pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
+
 /// How the log is cut and gathered.
 #[derive(Clone, Copy, Debug)]
 pub struct WalOptions {
@@ -107,6 +110,8 @@ struct Shared {
     spares: Arc<spare::Spares>,
     options: WalOptions,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    /// The log goes on in this segment, made small, and those before it are too many.
+    shrunk_to: AtomicU64,
 }
 
 impl Shared {
@@ -124,6 +129,7 @@ impl Shared {
             spares,
             options,
             threads: Mutex::default(),
+            shrunk_to: AtomicU64::new(0),
         }
     }
 
@@ -225,8 +231,16 @@ impl Wal {
             fits
         });
         // The one that is written to stays in any case.
-        let kept = kept.count().max(1);
+        let shrunk_to = self.shared.shrunk_to.load(Ordering::Acquire);
+        let kept = kept.filter(|segment| segment.number >= shrunk_to).count().max(1);
         segments.keys().nth(segments.len().checked_sub(kept).filter(|excess| *excess > 0)?).copied()
+    }
+
+    /// Goes on in a small segment, so that all others can go. False until that one is made: the writer must not wait.
+    pub(crate) fn shrink(&self) -> bool {
+        let Some(next) = self.shared.spares.want_small() else { return false };
+        self.shared.shrunk_to.store(next, Ordering::Release);
+        self.barrier().is_ok()
     }
 
     /// Removes the segments before `needed`, but never the one that is written to.

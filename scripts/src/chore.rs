@@ -18,3 +18,4 @@ pub mod test;
 pub mod tidy;
 pub mod ui;
 pub mod unit;
+pub mod upgrade;

@@ -76,7 +76,11 @@ const CHORES: &[Chore] = &[
         about: "the official SDK, the CLI and the real server",
         run: chore::conformance::run,
     },
-    Chore { name: "ui-assets", about: "the files of the Web UI, into FOLDER", run: chore::ui::assets },
+    Chore {
+        name: "upgrade",
+        about: "a rolling upgrade to a second binary, and back",
+        run: chore::upgrade::run,
+    },
     Chore { name: "ui", about: "the Web UI with a browser [--only CASE]", run: chore::ui::run },
     Chore {
         name: "bench-wal",

@@ -17,7 +17,7 @@ use crate::{
 pub const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 /// A test that compiles in a second.
-const SMALL_TEST: &str = "processes";
+pub const SMALL_TEST: &str = "processes";
 
 const CARGO_DENY_VERSION: &str = "0.20.2";
 

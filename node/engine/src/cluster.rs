@@ -1,5 +1,5 @@
-//! What all nodes must agree on: members, slots, namespaces, search attributes, Nexus endpoints, settings, also of
-//! task queues.
+//! What all nodes must agree on: members, slots and their placement, namespaces, search attributes, Nexus endpoints,
+//! settings of task queues.
 //!
 //! It is small, it changes rarely, and everyone needs all of it. So it is one state machine, kept by
 //! shard 0 like any other state: a [`Request`] is decided into [`Fact`]s, the facts go through the log, and
@@ -7,8 +7,6 @@
 //! the fold trivial, and an old entry can never mean something else under new code.
 //!
 //! Absent on purpose: who leads what, and who is alive. That is Raft's knowledge and goes stale in a log.
-//!
-//! Slots, settings and feature levels are decided and tested here, and wait for a shell that asks for them.
 
 mod attributes;
 pub mod batches;
@@ -16,8 +14,8 @@ mod describe;
 mod endpoints;
 mod members;
 mod namespace;
+mod placement;
 pub mod rows;
-mod settings;
 mod slots;
 mod task_queues;
 pub mod work;
@@ -35,7 +33,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{
     codec::{self, CodecError, Proto},
-    limits::Limits,
     reject::Reject,
     stamp::Stamp,
     time::Time,
@@ -46,6 +43,7 @@ pub use self::{
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeId, NodeInfo, refound},
     namespace::{BadBinary, Namespace, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
+    placement::{REPLICAS_DEFAULT, ShardPlacement},
     slots::{SHARDS_MAX, SlotMap},
     task_queues::{RateSetting, TASK_QUEUES_SET_MAX, TaskQueueId, TaskQueueSettings},
 };
@@ -58,15 +56,15 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 1_000;
 pub const NAMESPACE_INFO_BYTES_MAX: usize = 64 << 10;
 /// Members, including those that were removed: their ids are remembered for ever.
 pub const MEMBERS_MAX: usize = 1_000;
-/// A cluster of more voters would only be slower.
-pub const VOTERS_MAX: usize = 7;
-/// Settings of one namespace or of the whole cluster.
-pub const SETTINGS_MAX: usize = 1_000;
+/// Members at one time. Each of them talks to all others.
+pub const NODES_MAX: usize = 128;
 /// Namespaces, endpoints and settings of all kinds, taken together: every node has them in memory.
 pub const CLUSTER_BYTES_MAX: usize = 64 << 20;
 
 /// The newest feature level that this build can read and write.
-pub const FEATURE_LEVEL: u32 = 1;
+pub const FEATURE_LEVEL: u32 = FIRST_FEATURE_LEVEL + cfg!(feature = "next-release") as u32;
+/// Every cluster begins here, whichever build forms it.
+pub const FIRST_FEATURE_LEVEL: u32 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cluster {
@@ -77,10 +75,9 @@ pub struct Cluster {
     pub feature_level: u32,
     pub members: BTreeMap<NodeId, Member>,
     pub slots: SlotMap,
+    pub placement: ShardPlacement,
     /// By id. Each behind its own pointer, so that a copy of the cluster is cheap.
     pub namespaces: BTreeMap<String, Arc<Namespace>>,
-    /// Settings for all namespaces.
-    pub settings: BTreeMap<String, String>,
     /// Queues with settings of their own. Shared, so that a copy of the cluster is cheap.
     pub task_queues: Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>,
     pub batches: batches::Batches,
@@ -130,11 +127,9 @@ pub enum Request {
     Left {
         node: NodeId,
     },
-    /// Slots `first..=last` belong to `shard` from now on.
-    AssignSlots {
-        first: u16,
-        last: u16,
-        shard: u16,
+    /// Each shard is to live on so many nodes.
+    SetReplicas {
+        replicas: u8,
     },
     RaiseFeatureLevel {
         level: u32,
@@ -163,12 +158,6 @@ pub enum Request {
     RemoveSearchAttributes {
         namespace: String,
         attributes: Vec<String>,
-    },
-    /// Without a namespace: for all of them. Without a value: back to the default.
-    Set {
-        namespace: Option<String>,
-        key: String,
-        value: Option<String>,
     },
     ConfigureTaskQueue {
         namespace_id: String,
@@ -207,22 +196,13 @@ pub enum Fact {
         shards: u16,
     },
     Member(Member),
-    SlotsAssigned {
-        first: u16,
-        last: u16,
-        shard: u16,
-    },
+    Placed(ShardPlacement),
     FeatureLevelRaised {
         level: u32,
     },
     Namespace(Namespace),
     NamespacePurged {
         id: String,
-    },
-    /// For all namespaces; the settings of one namespace are part of it.
-    Setting {
-        key: String,
-        value: Option<String>,
     },
     TaskQueue(TaskQueueSettings),
     Batch(Box<batches::Batch>),
@@ -256,9 +236,12 @@ pub enum Reply {
 /// Decides a request. The same request may come twice after a lost answer: where it asks for a state, the
 /// second time changes nothing.
 pub fn decide(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Fact>, Reply), Reject> {
-    let (facts, reply) = decide_alone(cluster, request, stamp)?;
+    let (mut facts, reply) = decide_alone(cluster, request, stamp)?;
     let mut after = cluster.clone();
     facts.iter().for_each(|fact| evolve(&mut after, fact));
+    if facts.iter().any(|fact| matches!(fact, Fact::Member(_))) {
+        facts.extend(placement::follow(&after, after.placement.replicas));
+    }
     let bytes = after.bytes();
     if bytes > CLUSTER_BYTES_MAX && bytes > cluster.bytes() {
         return Err(Reject::FailedPrecondition(format!(
@@ -285,7 +268,7 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
             members::advance(cluster, *node, MemberState::Leaving, MemberState::Removed)
         }
         Request::Remove { node, live } => members::remove(cluster, *node, live),
-        Request::AssignSlots { first, last, shard } => slots::assign(*first, *last, *shard),
+        Request::SetReplicas { replicas } => placement::set_replicas(cluster, *replicas),
         Request::RaiseFeatureLevel { level } => members::raise_feature_level(cluster, *level),
         Request::RegisterNamespace(request) => namespace::register(cluster, request, stamp),
         Request::UpdateNamespace(request) => namespace::update(cluster, request, stamp),
@@ -297,9 +280,6 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
         }
         Request::RemoveSearchAttributes { namespace, attributes } => {
             attributes::remove(cluster, namespace, attributes)
-        }
-        Request::Set { namespace, key, value } => {
-            settings::set(cluster, namespace.as_deref(), key, value.as_deref())
         }
         Request::ConfigureTaskQueue { namespace_id, request } => {
             task_queues::configure(cluster, namespace_id, request, stamp)
@@ -329,16 +309,10 @@ pub fn evolve(cluster: &mut Cluster, fact: &Fact) {
         Fact::Member(member) => {
             cluster.members.insert(member.info.id, member.clone());
         }
-        Fact::SlotsAssigned { first, last, shard } => cluster.slots.assign(*first, *last, *shard),
+        Fact::Placed(placement) => cluster.placement = placement.clone(),
         Fact::FeatureLevelRaised { level } => cluster.feature_level = *level,
         Fact::Namespace(namespace) => cluster.put_namespace(namespace.clone()),
         Fact::NamespacePurged { id } => cluster.drop_namespace(id),
-        Fact::Setting { key, value: Some(value) } => {
-            cluster.settings.insert(key.clone(), value.clone());
-        }
-        Fact::Setting { key, value: None } => {
-            cluster.settings.remove(key);
-        }
         Fact::TaskQueue(settings) => cluster.put_task_queue(settings.clone()),
         Fact::Batch(batch) => batches::put(cluster, (**batch).clone()),
         Fact::BatchMoved(moved) => batches::moved(cluster, moved),
@@ -357,7 +331,7 @@ impl Cluster {
     pub fn initial(shards: u16) -> Cluster {
         let mut cluster = Cluster::default();
         let cluster_id = "00000000-0000-4000-8000-000000000000".to_owned();
-        evolve(&mut cluster, &Fact::Founded { cluster_id, feature_level: FEATURE_LEVEL, shards });
+        evolve(&mut cluster, &Fact::Founded { cluster_id, feature_level: FIRST_FEATURE_LEVEL, shards });
         evolve(&mut cluster, &Fact::Namespace(Namespace::system(Time(0))));
         cluster
     }
@@ -387,11 +361,6 @@ impl Cluster {
     /// The shard that owns a slot; none before the cluster is founded.
     pub fn shard_of(&self, slot: u16) -> Option<u16> {
         self.slots.shard_of(slot)
-    }
-
-    /// The limits in force for a namespace: its own settings, else the cluster's, else the defaults.
-    pub fn limits(&self, namespace_id: &str) -> Limits {
-        settings::limits(self, self.namespaces.get(namespace_id).map(|namespace| &**namespace))
     }
 
     fn put_namespace(&mut self, namespace: Namespace) {

@@ -44,7 +44,7 @@ pub trait Backend: Send + Sync + 'static {
     fn now(&self) -> Time;
 
     /// Where a workflow id, or a task queue's name, lives now. It does not wait for a leader.
-    fn locate(&self, namespace_id: &str, key: &str) -> Place;
+    fn locate(&self, slot: u16) -> Place;
 
     /// Whether a new cluster has what it begins with, and if not, what is missing.
     fn has_begun(&self) -> Result<(), String> {

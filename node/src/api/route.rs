@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everlog_engine::base::reject::Reject;
+use everlog_engine::base::{key::slot, reject::Reject};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, metadata::MetadataValue};
 
@@ -48,16 +48,26 @@ pub enum Repeat {
 }
 
 /// Answers a call where its key lives, or says that this node can't. `here` is what the leader does.
-pub async fn to_home<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
+pub fn to_home<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
     call: &Call,
     namespace_id: &str,
     key: &str,
     repeat: Repeat,
     here: impl Fn(u64) -> Answered + Send,
+) -> impl Future<Output = Result<Bytes, Status>> {
+    to_slot(call, slot(namespace_id, key), repeat, here)
+}
+
+/// The same for a subject whose slot is not that of its name.
+pub async fn to_slot<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
+    call: &Call,
+    slot: u16,
+    repeat: Repeat,
+    here: impl Fn(u64) -> Answered + Send,
 ) -> Result<Bytes, Status> {
     tokio::select! {
         biased;
-        answer = search(call, namespace_id, key, repeat, here) => answer,
+        answer = search(call, slot, repeat, here) => answer,
         () = call.shared.backend.cut_off() => {
             Err(Status::unavailable("this node is cut off from the others, try another one"))
         }
@@ -66,8 +76,7 @@ pub async fn to_home<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
 
 async fn search<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
     call: &Call,
-    namespace_id: &str,
-    key: &str,
+    slot: u16,
     repeat: Repeat,
     here: impl Fn(u64) -> Answered + Send,
 ) -> Result<Bytes, Status> {
@@ -76,14 +85,14 @@ async fn search<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
     let mut pause = PAUSE_MIN;
     loop {
         let tried = Instant::now();
-        let failure = match backend.locate(namespace_id, key) {
+        let failure = match backend.locate(slot) {
             Place::Here(shard) => match here(shard).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             },
             Place::There(node) if call.forwarded => return Err(elsewhere(Some(node))),
             Place::Unknown if call.forwarded => return Err(elsewhere(None)),
-            Place::There(node) => match forward(call, namespace_id, key, repeat, node).await {
+            Place::There(node) => match forward(call, slot, repeat, node).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             },
@@ -112,21 +121,17 @@ async fn search<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
 
 /// Sends a call to another node. A node that hangs does not say so: if somebody else leads meanwhile, the
 /// answer is not waited for, as long as the call may be made again.
-async fn forward(
-    call: &Call,
-    namespace_id: &str,
-    key: &str,
-    repeat: Repeat,
-    node: u64,
-) -> Result<Bytes, Failure> {
+async fn forward(call: &Call, slot: u16, repeat: Repeat, node: u64) -> Result<Bytes, Failure> {
     let timeout = call.remaining().unwrap_or(ROUTE_TIMEOUT);
     let backend = &call.shared.backend;
-    let mut answer = backend.forward(node, call.path, call.message.clone(), call.metadata.clone(), timeout);
+    let mut metadata = call.metadata.clone();
+    crate::base::traces::propagate(&mut metadata);
+    let mut answer = backend.forward(node, call.path, call.message.clone(), metadata, timeout);
     let answer = loop {
         tokio::select! {
             answer = &mut answer => break answer,
             () = sleep(LEADER_WATCHED_EVERY), if repeat == Repeat::Safe => {
-                match backend.locate(namespace_id, key) {
+                match backend.locate(slot) {
                     Place::There(leader) if leader == node => {}
                     Place::Unknown => {}
                     Place::There(_) | Place::Here(_) => return Err(Failure::Lost),

@@ -283,7 +283,7 @@ impl Backend for Fake {
         self.is_short_of_room
     }
 
-    fn locate(&self, _namespace_id: &str, _key: &str) -> Place {
+    fn locate(&self, _slot: u16) -> Place {
         let mut places = self.places.lock().unwrap();
         if places.len() > 1 { places.pop_front().unwrap() } else { places[0] }
     }

@@ -1,6 +1,7 @@
 //! The official Web UI on a port of its own: its files, and the paths that its own server has.
 //!
-//! Its files are no part of this tree; they come from a folder. Its calls of the API go the way of the HTTP
+//! Its files are no part of this tree; they come from a folder, which `unpack` fills.
+//! Its calls of the API go the way of the HTTP
 //! API, written as the UI expects them: payloads in full, and over several lines.
 //!
 //! `guard` keeps pages of other sites out, `assets` reads files, `markdown` shows what users wrote.
@@ -16,8 +17,10 @@ use crate::api::http::{Http, Style};
 mod assets;
 mod guard;
 mod markdown;
+mod unpack;
 
 use assets::Assets;
+pub use unpack::unpack;
 
 /// The release of the UI that this was tried with; it shows it, and says it when it calls.
 const UI_VERSION: &str = "2.54.1";

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use everlog_engine::cluster::VOTERS_MAX;
+use everlog_engine::cluster::REPLICAS_DEFAULT;
 use everlog_raft_store::Options;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,8 @@ pub use load::{ENVIRONMENT_PREFIX, Error, load};
 
 /// Most shards of a cluster: the cost of an idle group is paid by every node, all the time.
 pub const SHARDS_MAX: u64 = 64;
+/// Nodes that form a cluster vote in all shards at first. Further ones join.
+const FOUNDERS_MAX: usize = 7;
 /// The log is cut by whole segments: one is written to, one is made ahead, and followers need some of the past.
 const LOG_SEGMENTS_MIN: u64 = 4;
 
@@ -31,6 +33,8 @@ pub struct Config {
     pub node_id: u64,
     /// The operator's name for this node. Empty means the address that its peers call.
     pub name: String,
+    /// Nodes of one zone may fail together, so the replicas of a shard lie in several. Empty means a zone of its own.
+    pub zone: String,
     /// Peer addresses of a running cluster. A node with an empty folder joins it, and gets its number there.
     pub join: Vec<String>,
     /// Where everything durable is kept. It belongs to one node of one cluster.
@@ -40,6 +44,8 @@ pub struct Config {
     pub bootstrap_expect: usize,
     /// Accept addresses that other machines can reach although there is no TLS.
     pub insecure: bool,
+    /// The feature level rises when all nodes have run a newer version for so long. 0 only by command.
+    pub upgrade_after_seconds: u64,
     pub api: Api,
     pub peer: Peer,
     pub metrics: MetricsPort,
@@ -103,14 +109,14 @@ pub struct MetricsPort {
     pub connections_max: usize,
 }
 
-/// The port of the Web UI.
+/// The port of the Web UI, and of the cluster's own page.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ui {
     /// Empty means that it is not served.
     #[serde(with = "optional_address")]
     pub listen: Option<SocketAddr>,
-    /// The folder with the files of the Web UI.
+    /// The folder with the files of the Web UI. Empty means that the node gets them from the `temporal` program.
     pub assets: PathBuf,
     pub connections_max: usize,
 }
@@ -120,6 +126,8 @@ pub struct Ui {
 pub struct Raft {
     /// Raft groups of the cluster. Settled when the cluster is formed.
     pub shards: u64,
+    /// Nodes that keep each shard of a new cluster. `everlog cluster replicas` changes it later.
+    pub replicas: u8,
     /// How often a leader says that it is alive.
     pub heartbeat_ms: u64,
     /// A silent leader is given up after `election_max_ms` plus a random time between the two.
@@ -187,11 +195,13 @@ pub enum LogFormat {
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Backup {
-    /// Where they go. Empty means that none are made.
-    pub folder: PathBuf,
+    /// Where they go: a folder, or the URL of one in an object store. Empty means that none are made.
+    pub target: String,
     pub every_seconds: u64,
-    /// So many backups of this cluster stay in the folder.
+    /// So many backups of this cluster stay, and those that they build on.
     pub keep: usize,
+    /// So many incremental backups follow a full one, at most.
+    pub increments_max: usize,
 }
 
 /// One node of the cluster, as the others know it.
@@ -208,6 +218,8 @@ impl Default for Config {
         Self {
             node_id: 1,
             name: String::new(),
+            zone: String::new(),
+            upgrade_after_seconds: 86_400,
             join: Vec::new(),
             data_dir: PathBuf::from("everlog-data"),
             bootstrap_expect: 0,
@@ -259,6 +271,7 @@ impl Default for Raft {
     fn default() -> Self {
         Self {
             shards: 16,
+            replicas: REPLICAS_DEFAULT,
             heartbeat_ms: 200,
             election_min_ms: 500,
             election_max_ms: 800,
@@ -293,7 +306,7 @@ impl Default for Store {
 
 impl Default for Backup {
     fn default() -> Self {
-        Self { folder: PathBuf::new(), every_seconds: 3_600, keep: 24 }
+        Self { target: String::new(), increments_max: 5, every_seconds: 3_600, keep: 24 }
     }
 }
 
@@ -309,6 +322,8 @@ impl Config {
         let raft = &self.raft;
         require(self.node_id > 0, "node_id", "must not be 0")?;
         require((1..=SHARDS_MAX).contains(&raft.shards), "raft.shards", "must be 1 to 64")?;
+        require(matches!(raft.replicas, 3 | 5), "raft.replicas", "must be 3 or 5")?;
+        require(self.zone.len() <= 253, "zone", "must not have more than 253 bytes")?;
         require(raft.heartbeat_ms >= 20, "raft.heartbeat_ms", "must be at least 20")?;
         require(
             raft.election_min_ms >= 2 * raft.heartbeat_ms,
@@ -341,7 +356,7 @@ impl Config {
         require(self.store.checkpoint_seconds > 0, "store.checkpoint_seconds", "must not be 0")?;
         require(self.backup.every_seconds > 0, "backup.every_seconds", "must not be 0")?;
         require(self.backup.keep > 0, "backup.keep", "must not be 0")?;
-        require(self.peers.len() <= VOTERS_MAX, "peers", "must not be more than 7")?;
+        require(self.peers.len() <= FOUNDERS_MAX, "peers", "must not be more than 7; further nodes join")?;
         let mut ids: Vec<u64> = self.peers.iter().map(|peer| peer.id).collect();
         ids.sort_unstable();
         ids.dedup();
@@ -380,11 +395,7 @@ impl Config {
                  in a network that you trust",
             )?;
         }
-        require(
-            self.ui.listen.is_none() || !self.ui.assets.as_os_str().is_empty(),
-            "ui.assets",
-            "must name the folder with the files of the Web UI, which `cargo x ui-assets` makes",
-        )
+        Ok(())
     }
 
     /// All nodes of the cluster to be formed; this one alone if no peers are configured.

@@ -18,6 +18,7 @@ use prometheus_client::metrics::{
 use prometheus_client::registry::{Metric, Registry};
 
 mod http;
+pub mod process;
 pub mod store;
 
 pub use http::{Health, routes};
@@ -62,6 +63,7 @@ pub struct PeerLabel {
 #[derive(Clone, Default)]
 pub struct RaftMetrics {
     pub is_leader: Family<ShardLabel, Gauge>,
+    pub is_replica: Family<ShardLabel, Gauge>,
     pub term: Family<ShardLabel, Gauge>,
     pub commit_index: Family<ShardLabel, Gauge>,
     pub applied_index: Family<ShardLabel, Gauge>,
@@ -189,6 +191,7 @@ impl Default for Metrics {
 impl RaftMetrics {
     fn register(&self, registry: &mut Registry) {
         registry.register("raft_is_leader", "1 where this node leads the shard", self.is_leader.clone());
+        registry.register("raft_is_replica", "1 where this node keeps the shard", self.is_replica.clone());
         registry.register("raft_term", "The shard's term", self.term.clone());
         registry.register(
             "raft_commit_index",

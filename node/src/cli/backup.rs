@@ -1,25 +1,20 @@
-//! `everlog backup` and `everlog restore`. Files are on the machine where the command runs.
+//! `everlog backup` and `everlog restore`. Files, and the credentials for object stores, are those of this machine.
 
-use std::{
-    fs::File,
-    io::Write,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use everlog_proto::cluster::BackupRequest;
+use tokio::runtime::Handle;
 
 use super::{
-    cluster::{ask, connect, plain},
+    cluster::{ask, connect, plain, request},
     server::{NodeOptions, runtime},
 };
 use crate::base::clock::Clock;
-use crate::shells::backup::{
-    self,
-    file::{self, Summary},
-    folder,
+use crate::shells::{
+    backup::{self, BackupStatus, file::Summary, target::Target},
+    messages::{NodeMessage, NodeReply},
 };
 
 /// Between this machine and a node.
@@ -29,59 +24,80 @@ const CLOCKS_APART_MAX: Duration = Duration::from_secs(60);
 pub(super) enum Command {
     /// Back up a running cluster: all shards at one moment, in one file.
     Create {
-        /// The folder for the file, or `-` for the standard output.
-        folder: PathBuf,
-        /// The peer address of any node.
-        #[arg(long, env = "EVERLOG_PEER", default_value = "127.0.0.1:7333")]
-        peer: String,
+        /// A folder, one in an object store (`s3://`, `gs://`, `az://`), or `-` for the standard output.
+        target: String,
+        /// Write only the changes since the newest backup there, if the logs still have them.
+        #[arg(long)]
+        incremental: bool,
+        #[command(flatten)]
+        node: AnyNode,
     },
     /// Show the backups in a folder, the oldest first.
-    List { folder: PathBuf },
-    /// Read a whole backup, and compare its checksum.
+    List { target: String },
+    /// Read a whole backup and those that it builds on, and compare their checksums.
     Verify {
         /// A file, or a folder for its newest backup.
-        source: PathBuf,
+        source: String,
     },
+    /// Show how the scheduled backups fare. Fails if the last one has failed, or is overdue.
+    Status(AnyNode),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct AnyNode {
+    /// The peer address of any node.
+    #[arg(long, env = "EVERLOG_PEER", default_value = "127.0.0.1:7333")]
+    peer: String,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// A file, or a folder for its newest backup.
-    source: PathBuf,
+    /// A file, or a folder for its newest backup; also in an object store.
+    source: String,
     #[command(flatten)]
     node: NodeOptions,
 }
 
 pub(super) fn run(command: Command) -> Result<()> {
+    let runtime = runtime()?;
+    let _within = runtime.enter();
     match command {
-        Command::Create { folder, peer } if folder == Path::new("-") => {
-            fetch(&peer, &mut std::io::stdout().lock())?
-        }
-        Command::Create { folder, peer } => {
-            let (path, summary) = folder::save(&folder, |file| fetch(&peer, file))?;
-            tell(&path, "is written", &summary);
-        }
-        Command::List { folder } => list(&folder)?,
+        Command::Create { target, incremental, node } => create(&target, incremental, &node.peer),
+        Command::List { target } => list(&target),
         Command::Verify { source } => {
-            let path = newest(source)?;
-            let file = File::open(&path).with_context(|| format!("{} cannot be read", path.display()))?;
-            tell(&path, "is whole", &file::verify(file).with_context(|| path.display().to_string())?);
+            let (mut target, name) = find(&source)?;
+            target.verify(&name).map(|summaries| tell("is whole", &summaries))
         }
+        Command::Status(node) => runtime.block_on(status(&node.peer)),
     }
-    Ok(())
 }
 
 pub(super) fn restore(options: Restore) -> Result<()> {
-    let (config, path) = (options.node.load()?, newest(options.source)?);
-    tell(&path, "is restored", &runtime()?.block_on(backup::restore::restore(&config, &path))?);
+    let runtime = runtime()?;
+    let _within = runtime.enter();
+    let (config, (mut target, name)) = (options.node.load()?, find(&options.source)?);
+    tell("is restored", &backup::restore::restore(&config, &mut target, &name)?);
     say!("Start `everlog server` with the same options, and further nodes with empty folders and `--join`.");
     Ok(())
 }
 
-fn fetch(address: &str, to: &mut impl Write) -> Result<()> {
-    runtime()?.block_on(async {
-        ensure!(ask(address).await?.initialized, "the cluster is not formed yet");
-        let mut chunks = connect(address).await?.backup(BackupRequest {}).await.map_err(plain)?.into_inner();
+fn create(target: &str, is_incremental: bool, address: &str) -> Result<()> {
+    let status = Handle::current().block_on(ask(address))?;
+    ensure!(status.initialized, "the cluster is not formed yet");
+    if target == "-" {
+        ensure!(!is_incremental, "an incremental backup needs the folder of the earlier ones");
+        return fetch(address, String::new(), &mut std::io::stdout().lock());
+    }
+    let mut target = Target::new(target)?;
+    let newest = if is_incremental { target.of_cluster(&status.cluster_id)?.pop() } else { None };
+    let base = serde_json::to_string(&newest.filter(|newest| target.chain(&newest.name()).is_ok()))?;
+    target.save(|file| fetch(address, base, file)).map(|summary| tell("is written", &[summary]))
+}
+
+fn fetch(address: &str, base: String, to: &mut impl Write) -> Result<()> {
+    Handle::current().block_on(async {
+        let mut chunks =
+            connect(address).await?.backup(BackupRequest { base }).await.map_err(plain)?.into_inner();
         while let Some(chunk) = chunks.message().await.map_err(plain)? {
             to.write_all(&chunk.data)?;
         }
@@ -89,43 +105,72 @@ fn fetch(address: &str, to: &mut impl Write) -> Result<()> {
     })
 }
 
-fn list(folder: &Path) -> Result<()> {
-    let found = folder::list(folder)?;
-    say!("{:<44} {:>12} {:<36} {:>6}  VERSION", "FILE", "BYTES", "CLUSTER", "SHARDS");
-    for (path, header) in found {
-        let (name, bytes) = (path.file_name().unwrap_or_default().display(), path.metadata()?.len());
-        match header {
-            Ok(it) => say!("{name:<44} {bytes:>12} {:<36} {:>6}  {}", it.cluster_id, it.shards, it.release),
+fn list(location: &str) -> Result<()> {
+    let mut target = Target::new(location)?;
+    let names = target.names()?;
+    ensure!(!names.is_empty(), "there is no backup in {location}");
+    say!("{:<44} {:>12} {:<11} {:<36} SHARDS  VERSION", "FILE", "BYTES", "KIND", "CLUSTER");
+    for (name, bytes) in names {
+        match target.chain(&name).and_then(|_| target.header(&name)) {
+            Ok(it) => {
+                let kind = if it.base.is_some() { "incremental" } else { "full" };
+                say!(
+                    "{name:<44} {bytes:>12} {kind:<11} {:<36} {:>6}  {}",
+                    it.cluster_id,
+                    it.ends.len(),
+                    it.release
+                );
+            }
             Err(error) => say!("{name:<44} {bytes:>12} {error:#}"),
         }
     }
     Ok(())
 }
 
-/// The file that a source means. A folder that leaves a doubt means none.
-fn newest(source: PathBuf) -> Result<PathBuf> {
-    if !source.is_dir() {
-        return Ok(source);
-    }
-    let mut newest: Option<(PathBuf, String)> = None;
-    for (path, header) in folder::list(&source)? {
-        let header =
-            header.with_context(|| format!("name one file, since {} is unreadable", path.display()))?;
-        let is_past = header.time <= Clock::default().time() + CLOCKS_APART_MAX;
-        ensure!(is_past, "name one file, since {} was made under a clock that was ahead", path.display());
-        let is_same = newest.is_none_or(|(_, cluster_id)| cluster_id == header.cluster_id);
-        ensure!(is_same, "name one file, since {} has backups of several clusters", source.display());
-        newest = Some((path, header.cluster_id));
-    }
-    Ok(newest.with_context(|| format!("there is no backup in {}", source.display()))?.0)
+/// Asks the leader of shard 0, which makes the backups.
+async fn status(address: &str) -> Result<()> {
+    let status = ask(address).await?;
+    let leader = status.groups.first().map(|group| group.leader).filter(|leader| *leader != status.node_id);
+    let leader = status.members.iter().find(|member| Some(member.node_id) == leader);
+    let NodeReply::Overview(node) =
+        request(leader.map_or(address, |it| &it.peer_address), NodeMessage::Overview).await?
+    else {
+        bail!("the node is of another release");
+    };
+    let BackupStatus { target, every_seconds, newest, error } = node.backup;
+    ensure!(!target.is_empty(), "no backups are scheduled; set `backup.target` on all nodes");
+    say!("a backup goes to {target} every {every_seconds} s");
+    let age = newest.map(|newest| Clock::default().time().proto().seconds.abs_diff(newest));
+    age.inspect(|age| say!("the newest one is {age} s old"));
+    ensure!(error.is_none(), "the last attempt has failed: {}", error.unwrap_or_default());
+    let age = age.context("there is none yet")?;
+    ensure!(age / 2 <= every_seconds.max(CLOCKS_APART_MAX.as_secs()), "a backup is overdue");
+    Ok(())
 }
 
-fn tell(path: &Path, what: &str, summary: &Summary) {
-    let Summary { header, rows } = summary;
-    say!(
-        "{} {what}: {rows} rows of cluster {}, as of {}",
-        path.display(),
-        header.cluster_id,
-        header.time.proto()
-    );
+/// The backup that a source means. A folder that leaves a doubt means none.
+fn find(source: &str) -> Result<(Target, String)> {
+    let (mut target, name) = Target::of_source(source)?;
+    if let Some(name) = name {
+        return Ok((target, name));
+    }
+    let (mut found, mut cluster_id) = (Vec::new(), None);
+    for name in target.names()?.into_keys() {
+        let header =
+            target.header(&name).with_context(|| format!("name one file, since {name} is unreadable"))?;
+        let is_past = header.time <= Clock::default().time() + CLOCKS_APART_MAX;
+        ensure!(is_past, "name one file, since {name} was made under a clock that was ahead");
+        let is_same = *cluster_id.get_or_insert(header.cluster_id.clone()) == header.cluster_id;
+        ensure!(is_same, "name one file, since {source} has backups of several clusters");
+        found.push((header.time, name));
+    }
+    Ok((target, found.into_iter().max().with_context(|| format!("there is no backup in {source}"))?.1))
+}
+
+fn tell(what: &str, summaries: &[Summary]) {
+    for Summary { header, records } in summaries {
+        let (name, time) = (header.name(), header.time.proto());
+        let content = if header.base.is_some() { "further entries" } else { "rows" };
+        say!("{name} {what}: {records} {content} of cluster {}, as of {time}", header.cluster_id);
+    }
 }

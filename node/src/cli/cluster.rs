@@ -18,6 +18,7 @@ use serde_json::json;
 use super::server::runtime;
 use crate::api::status::of_reject;
 use crate::consensus::peer;
+use crate::host::admin::status_json;
 use crate::shells::messages::{NodeMessage, NodeReply};
 
 /// How long a node that was just started may take until it listens.
@@ -44,8 +45,25 @@ enum Command {
     Init,
     /// Show all nodes and the leader of each shard.
     Status,
-    /// Show the members, their addresses and states. A node is added by `everlog server --join`.
-    Members,
+    /// Show the members, their addresses and states.
+    Members {
+        /// Show them again whenever they change.
+        #[arg(long)]
+        watch: bool,
+    },
+    /// Say how to start a new node of this name, and wait until it has its shards.
+    Add { name: String },
+    /// Wait until a new node has joined, then remove an old one.
+    Replace {
+        #[command(flatten)]
+        old: members::Target,
+        /// The name of the new node.
+        name: String,
+    },
+    /// Keep each shard on 3 or on 5 nodes.
+    Replicas { count: u8 },
+    /// Let the cluster write what only the present version reads. There is no way back.
+    Upgrade,
     /// Take a node out of the cluster for ever. If it runs, it stops.
     Remove(members::Target),
     /// Move all leaderships away from a node, so that it may be stopped.
@@ -81,7 +99,11 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             Command::Recover(options) => recover::run(options).await,
             Command::Init => init(&options.peer).await,
             Command::Status => status(&options.peer, options.json).await,
-            Command::Members => members::list(&options.peer, options.json).await,
+            Command::Members { watch } => members::list(&options.peer, options.json, watch).await,
+            Command::Add { name } => members::add(&options.peer, &name).await,
+            Command::Replace { old, name } => members::replace(&options.peer, &old, &name).await,
+            Command::Replicas { count } => members::set_replicas(&options.peer, count).await,
+            Command::Upgrade => members::upgrade(&options.peer).await,
             Command::Remove(target) => members::remove(&options.peer, &target).await,
             Command::Drain(target) => members::drain(&options.peer, &target).await,
             Command::Resume(target) => members::resume(&options.peer, &target).await,
@@ -185,9 +207,16 @@ fn print_shards(answers: &[Answer]) {
             .find(|(_, view)| view.role == "leader" && view.term == term)
             .map_or_else(|| "none".to_owned(), |(node, _)| node.to_string());
         let committed = views.iter().map(|(_, view)| view.commit_index).max().unwrap_or_default();
-        let voters = views.first().map(|(_, view)| list(&view.voters)).unwrap_or_default();
-        let applied: Vec<String> =
-            views.iter().map(|(node, view)| format!("{node}:{}", view.applied_index)).collect();
+        let voters = views
+            .iter()
+            .max_by_key(|(_, view)| view.applied_index)
+            .map(|(_, view)| list(&view.voters))
+            .unwrap_or_default();
+        let applied: Vec<String> = views
+            .iter()
+            .filter(|(_, view)| view.role != "observer")
+            .map(|(node, view)| format!("{node}:{}", view.applied_index))
+            .collect();
         say!("{shard:<6} {leader:>6} {term:>5} {committed:>10}  {voters:<12} {}", applied.join(" "));
     }
 }
@@ -205,29 +234,7 @@ fn shards(answers: &[Answer]) -> BTreeMap<u64, Vec<(u64, &proto::GroupStatus)>> 
 
 fn node_json(answer: &Answer) -> serde_json::Value {
     let Answer { node, address, status } = answer;
-    let status = match status {
-        Ok(status) => status,
-        Err(why) => return json!({ "node": node, "peer": address, "error": why }),
-    };
-    let shards: Vec<_> = status
-        .groups
-        .iter()
-        .map(|group| {
-            json!({
-                "shard": group.group, "role": group.role, "leader": group.leader, "term": group.term,
-                "serving": group.serving, "last_log_index": group.last_log_index,
-                "commit_index": group.commit_index, "applied_index": group.applied_index,
-                "snapshot_index": group.snapshot_index, "purged_index": group.purged_index,
-                "voters": group.voters, "learners": group.learners, "error": group.error,
-            })
-        })
-        .collect();
-    json!({
-        "node": node, "cluster": status.cluster_id, "initialized": status.initialized, "ready": status.ready,
-        "not_ready": status.not_ready, "draining": status.draining, "version": status.version,
-        "api": status.api_address, "peer": status.peer_address, "pid": status.process_id,
-        "uptime_seconds": status.uptime_seconds, "shards": shards,
-    })
+    status.as_ref().map_or_else(|why| json!({ "node": node, "peer": address, "error": why }), status_json)
 }
 
 async fn transfer(address: &str, shard: u64, to: Option<u64>) -> anyhow::Result<()> {

@@ -48,10 +48,10 @@ pub struct Options {
     /// The port of the same API over HTTP with JSON; 10 above `--port` if not given.
     #[arg(long)]
     http_port: Option<u16>,
-    /// The port of the Web UI, which is not served if it is not given.
-    #[arg(long, requires = "ui_assets")]
+    /// Serve the Web UI on this port, and the cluster's own page at `/everlog`.
+    #[arg(long)]
     ui_port: Option<u16>,
-    /// The folder with the files of the Web UI, as `cargo x ui-assets` makes it.
+    /// The folder with the files of the Web UI. Without it they come from the `temporal` program.
     #[arg(long, value_name = "FOLDER", requires = "ui_port")]
     ui_assets: Option<PathBuf>,
     /// Where the data is kept; a temporary folder if not given.
@@ -200,7 +200,8 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         config.api.http_listen = Some(chosen(port(options.http_port, HTTP_PORT_STEP, node)?)?);
         if let Some(ui_port) = options.ui_port {
             config.ui.listen = Some(address(port(Some(ui_port), 0, node)?));
-            config.ui.assets = std::path::absolute(options.ui_assets.clone().unwrap_or_default())?;
+            config.ui.assets =
+                options.ui_assets.as_ref().map(std::path::absolute).transpose()?.unwrap_or_default();
         }
         config.peer.listen = chosen(port(options.peer_port, PORT_STEP, node)?)?;
         config.metrics.listen = chosen(port(options.metrics_port, 2 * PORT_STEP, node)?)?;

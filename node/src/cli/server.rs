@@ -32,6 +32,12 @@ pub(crate) struct NodeOptions {
     /// Your name for this node. A node that joins replaces a dead one of its name.
     #[arg(long)]
     name: Option<String>,
+    /// The rack or availability zone of this node.
+    #[arg(long)]
+    zone: Option<String>,
+    /// Serve the Web UI at this address, and the cluster's own page at `/everlog`.
+    #[arg(long, value_name = "ADDRESS")]
+    ui: Option<String>,
     /// This node's number.
     #[arg(long)]
     node_id: Option<u64>,
@@ -60,6 +66,8 @@ impl NodeOptions {
         flag("insecure", self.insecure.then(|| "true".to_owned()));
         flag("log.level", self.log_level.map(|level| quoted(&level)));
         flag("name", self.name.map(|name| quoted(&name)));
+        flag("zone", self.zone.map(|zone| quoted(&zone)));
+        flag("ui.listen", self.ui.map(|address| quoted(&address)));
         flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join).to_string()));
         Ok(self.layers.load(&flags)?)
     }

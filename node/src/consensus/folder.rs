@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
+use everlog_engine::cluster::FEATURE_LEVEL;
 use serde::{Deserialize, Serialize};
 
 use crate::base::config::Config;
@@ -25,7 +26,7 @@ const IDENTITY_FILE: &str = "identity.json";
 const LOCK_FILE: &str = "node.lock";
 /// The form of all that is in the folder. It changes with that of any entry, row or file, since a node would otherwise
 /// take what an earlier build wrote for damage.
-pub const FORM: u32 = 5;
+pub const FORM: u32 = 6;
 /// Everything that the store keeps: what is set aside when it is damaged.
 const STORE_FOLDERS: [&str; 3] = ["log", "sorted", "tables"];
 
@@ -61,6 +62,11 @@ pub enum Error {
          `restore`"
     )]
     Unfinished(PathBuf),
+    #[error(
+        "the cluster writes feature level {0}, and this version of Everlog reads up to {FEATURE_LEVEL}. There is no way \
+         back: start the node with the newer version"
+    )]
+    TooOld(u32),
 }
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -89,6 +95,8 @@ struct Identity {
     removed: BTreeSet<u64>,
     /// The folder is being made the first one of a new cluster. No node may run on it meanwhile.
     refounding: bool,
+    /// The feature level that the cluster writes, as far as this node has heard.
+    feature_level: u32,
 }
 
 /// What is asked of an identity file before anything else.
@@ -145,6 +153,9 @@ impl Folder {
             }
             None => fresh,
         };
+        if identity.feature_level > FEATURE_LEVEL {
+            return Err(Error::TooOld(identity.feature_level));
+        }
         if identity.node_id != me {
             return Err(Error::OtherNode { path: path.to_owned(), owner: identity.node_id, me });
         }
@@ -157,6 +168,11 @@ impl Folder {
             write(path, &identity)?;
         }
         Ok(Self { path: path.to_owned(), identity: Mutex::new(identity), _lock: lock })
+    }
+
+    /// Takes the folder of any node. None if it has no owner.
+    pub fn open_any(path: &Path) -> Result<Option<Self>, Error> {
+        read(path)?.map(|identity| Folder::open(path, identity.node_id, identity.shards)).transpose()
     }
 
     /// Looks at a folder without taking it.
@@ -208,6 +224,16 @@ impl Folder {
         })
     }
 
+    pub fn feature_level(&self) -> u32 {
+        self.identity().feature_level
+    }
+
+    /// Remembers the level that the cluster writes. An error if this build cannot read it.
+    pub fn raise_feature_level(&self, level: u32) -> Result<(), Error> {
+        self.change(|it| it.feature_level = it.feature_level.max(level))?;
+        if level > FEATURE_LEVEL { Err(Error::TooOld(level)) } else { Ok(()) }
+    }
+
     /// From now on no node runs on this folder, until it is [refounded](Self::refounded).
     pub fn begin_refounding(&self) -> Result<(), Error> {
         self.change(|identity| identity.refounding = true)
@@ -227,6 +253,7 @@ impl Folder {
     /// Whether a node may run on this folder.
     pub fn check_usable(&self) -> Result<(), Error> {
         match &*self.identity() {
+            it if it.feature_level > FEATURE_LEVEL => Err(Error::TooOld(it.feature_level)),
             it if it.refounding => Err(Error::Unfinished(self.path.clone())),
             it if it.removed.contains(&it.node_id) => {
                 Err(Error::Removed { path: self.path.clone(), node: it.node_id })
@@ -485,6 +512,7 @@ mod tests {
             before: before.to_owned(),
         };
         let identity = Identity {
+            feature_level: 1,
             version: FORM,
             node_id: 2,
             cluster_id: Some("cluster".to_owned()),

@@ -10,6 +10,7 @@
 //! honestly what happened.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -50,6 +51,9 @@ pub const CLUSTER_ID: &str = "everlog-cluster-id";
 pub const TARGET: &str = "everlog-target";
 /// The metadata key with the node that calls.
 pub const FROM: &str = "everlog-from";
+/// The metadata keys with the release of the node that calls, and with the feature level that the cluster writes.
+const VERSION: &str = "everlog-version";
+const LEVEL: &str = "everlog-feature-level";
 /// The metadata key of a public call that another node forwarded: it is answered or refused here, and
 /// never forwarded again. The API port removes it, so a client cannot pretend.
 pub const FORWARDED: &str = "everlog-forwarded";
@@ -76,8 +80,8 @@ pub fn not_applied(message: impl Into<String>) -> Status {
 pub trait InternalHandler: Send + Sync + 'static {
     async fn handle(&self, from: u64, request: Bytes) -> Result<Bytes, Status>;
 
-    /// The bytes of a backup, made now.
-    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+    /// The bytes of a backup, made now; the base is as in `BackupRequest`.
+    async fn backup(&self, _base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
         Err(Status::unimplemented("this node makes no backups"))
     }
 }
@@ -114,6 +118,8 @@ pub struct Identity {
     pub node_id: u64,
     cluster_id: Arc<OnceLock<String>>,
     starts: Arc<Starts>,
+    /// The feature level that the cluster writes.
+    level: Arc<AtomicU32>,
 }
 
 impl Identity {
@@ -123,7 +129,7 @@ impl Identity {
             cell.get_or_init(|| cluster_id);
         }
         let starts = Arc::new(Starts::new(node_id, folder.clone()));
-        Self { node_id, cluster_id: Arc::new(cell), starts }
+        Self { node_id, cluster_id: Arc::new(cell), starts, level: Arc::new(folder.feature_level().into()) }
     }
 
     /// Lets this node recover before it has a say again, unless it does already.
@@ -134,6 +140,15 @@ impl Identity {
     /// Returns when this node must recover, and its folder knows.
     pub async fn doubted(&self) {
         self.starts.doubted().await;
+    }
+
+    /// The highest feature level that this node has heard of, from its log or from a caller.
+    pub fn feature_level(&self) -> u32 {
+        self.level.load(Ordering::Relaxed)
+    }
+
+    pub fn hear_feature_level(&self, level: u32) {
+        self.level.fetch_max(level, Ordering::Relaxed);
     }
 
     pub fn cluster_id(&self) -> Option<&str> {
@@ -159,8 +174,8 @@ struct Inner {
     table: Mutex<BTreeMap<u64, Arc<Peer>>>,
     handlers: RwLock<Option<Handlers>>,
     is_cut_off: watch::Sender<bool>,
-    /// The nodes that count for a majority. Empty means all.
-    voters: Mutex<BTreeSet<u64>>,
+    /// The voters of each group. Without any, all nodes count.
+    voters: Mutex<BTreeSet<Vec<u64>>>,
 }
 
 /// Who answers what other nodes send.
@@ -242,7 +257,7 @@ impl Peers {
     }
 
     /// Settles which nodes count for a majority.
-    pub fn set_voters(&self, voters: BTreeSet<u64>) {
+    pub fn set_voters(&self, voters: BTreeSet<Vec<u64>>) {
         *self.inner.voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
     }
 

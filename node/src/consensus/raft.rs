@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use everlog_raft_store::{Machine, Member, Store};
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 
 use crate::base::config;
@@ -30,6 +31,7 @@ mod group;
 mod inbox;
 mod membership;
 mod network;
+mod observer;
 mod pipeline;
 mod propose;
 mod purge;
@@ -37,12 +39,13 @@ mod recovery;
 mod snapshot;
 mod wire;
 
-pub use balance::{balance, hand_over, willing};
+pub use balance::{balance, hand_over, hand_over_to, willing};
 pub use bootstrap::{Bootstrap, Obstacles, bootstrap, check_memory};
 pub use compare::compare_rows;
 pub use give_way::give_way;
 pub use group::{Group, Leadership, ReadError, TransferError};
 pub use membership::{Membership, Step, Wanted};
+pub use observer::inform_observers;
 pub use propose::{Applied, Proposal, ProposeError};
 pub use recovery::{Recovery, recover};
 
@@ -80,6 +83,8 @@ pub enum Error {
 /// A leader without a quorum is silent for so many of the longest election timeouts. The library asks for
 /// two at least.
 const QUIET_ELECTIONS: u64 = 3;
+
+const LOG_LEADERS_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -173,9 +178,27 @@ impl Groups {
         &self.store
     }
 
-    /// The nodes of the cluster, as the groups know them.
+    /// The nodes of the cluster. Group 0 has them all, as voters or as learners.
     pub fn members(&self) -> BTreeMap<u64, Member> {
-        self.iter().flat_map(|group| group.members()).collect()
+        self.inner[0].members()
+    }
+
+    /// Logs changes of leaders for ever: one line for all that happen together.
+    pub async fn log_leaders(&self) {
+        let mut before = vec![None; self.inner.len()];
+        loop {
+            tokio::time::sleep(LOG_LEADERS_EVERY).await;
+            let mut shards_by_node = BTreeMap::<u64, Vec<u64>>::new();
+            for (group, before) in self.iter().zip(&mut before) {
+                let now = group.leadership().borrow().leader;
+                if let Some(leader) = now.filter(|leader| before.replace(*leader) != Some(*leader)) {
+                    shards_by_node.entry(leader).or_default().push(group.id());
+                }
+            }
+            if !shards_by_node.is_empty() {
+                tracing::info!(?shards_by_node, "new leaders");
+            }
+        }
     }
 
     /// The nodes that vote in any group.
@@ -193,17 +216,20 @@ impl Groups {
     fn report(&self, metrics: &Metrics) {
         let groups = self.clone();
         let figures = metrics.raft.clone();
+        let led = metrics.add("numshards_gauge", "Shards that this node leads", <Gauge>::default());
         metrics.on_scrape(move || {
+            led.set(groups.iter().filter(|group| group.leadership().borrow().is_me).count() as i64);
             // Leaders change, and members leave.
             figures.peer_lag.clear();
             for group in groups.iter() {
                 let status = group.status();
                 let label = ShardLabel { shard: status.group };
                 let set = |family: &prometheus_client::metrics::family::Family<ShardLabel, _>, value: u64| {
-                    let gauge: prometheus_client::metrics::gauge::Gauge = family.get_or_create_owned(&label);
+                    let gauge: Gauge = family.get_or_create_owned(&label);
                     gauge.set(value as i64);
                 };
                 set(&figures.is_leader, u64::from(status.role == "leader"));
+                set(&figures.is_replica, u64::from(!group.is_observer()));
                 set(&figures.term, status.term);
                 set(&figures.commit_index, status.commit_index);
                 set(&figures.applied_index, status.applied_index);

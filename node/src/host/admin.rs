@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use everlog_proto::cluster as proto;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use serde_json::json;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -86,6 +87,9 @@ impl proto::admin_server::Admin for Admin {
             recovering: self.folder.recovering().is_some(),
             removed: self.folder.removed().into_iter().collect(),
             reaches: self.peers.reached(),
+            feature_level: everlog_engine::cluster::FEATURE_LEVEL,
+            disk_free_bytes: self.disk_space.here().free,
+            disk_size_bytes: self.disk_space.here().all,
             short_of_room: self.disk_space.is_short_here(),
             misses: if self.folder.initialized() {
                 String::new()
@@ -173,7 +177,9 @@ impl proto::admin_server::Admin for Admin {
         for group in self.groups.iter() {
             let (applied_index, hash) =
                 group.state_hash().await.map_err(|error| Status::internal(error.to_string()))?;
-            groups.push(proto::GroupHash { group: group.id(), applied_index, hash });
+            if !group.is_observer() {
+                groups.push(proto::GroupHash { group: group.id(), applied_index, hash });
+            }
         }
         Ok(Response::new(proto::HashesReply { groups }))
     }
@@ -182,9 +188,9 @@ impl proto::admin_server::Admin for Admin {
 
     async fn backup(
         &self,
-        _request: Request<proto::BackupRequest>,
+        request: Request<proto::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let chunks = self.peers.handlers()?.internal.backup().await?;
+        let chunks = self.peers.handlers()?.internal.backup(&request.get_ref().base).await?;
         Ok(Response::new(chunks.map_ok(|data| proto::BackupChunk { data }).boxed()))
     }
 
@@ -220,4 +226,30 @@ fn status(error: TransferError) -> Status {
         | TransferError::Silent { .. }
         | TransferError::Unwilling { .. } => Status::failed_precondition(error.to_string()),
     }
+}
+
+/// A node's account of itself, for programs.
+pub fn status_json(status: &proto::StatusReply) -> serde_json::Value {
+    let shards: Vec<_> = status
+        .groups
+        .iter()
+        .map(|group| {
+            json!({
+                "shard": group.group, "role": group.role, "leader": group.leader, "term": group.term,
+                "serving": group.serving, "last_log_index": group.last_log_index,
+                "commit_index": group.commit_index, "applied_index": group.applied_index,
+                "snapshot_index": group.snapshot_index, "purged_index": group.purged_index,
+                "voters": group.voters, "learners": group.learners, "error": group.error,
+            })
+        })
+        .collect();
+    json!({
+        "node": status.node_id,
+        "cluster": status.cluster_id, "initialized": status.initialized, "ready": status.ready,
+        "not_ready": status.not_ready, "draining": status.draining, "version": status.version,
+        "api": status.api_address, "peer": status.peer_address, "pid": status.process_id,
+        "uptime_seconds": status.uptime_seconds,
+        "feature_level": status.feature_level, "disk_free_bytes": status.disk_free_bytes,
+        "disk_size_bytes": status.disk_size_bytes, "shards": shards,
+    })
 }

@@ -2,13 +2,13 @@
 //!
 //! A node that has nowhere to write ends, and nodes of the same size are full at the same time. So each one looks
 //! at its disk, and tells the others when little is left. A cluster can do without a few of its nodes; when those
-//! that have room are no majority any more, all of them refuse whatever begins new work. What runs goes on in the room
+//! that have room are no majority of a shard, all of them refuse whatever begins new work. What runs goes on in the room
 //! that was kept for it, and what is deleted makes more.
 
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -18,13 +18,18 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use crate::{
     base::metrics::Metrics,
-    consensus::{peer::Peers, raft::Groups},
+    consensus::{
+        peer::Peers,
+        raft::{Group, Groups},
+    },
 };
 
 /// A disk is filled by some hundred megabytes a second at most.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Of a small disk only such a part is kept free.
 const KEPT_PART_MAX: u64 = 10;
+/// The log warns when less than this part is free.
+const WARNING_PART: u64 = 5;
 /// There is room again when so much more than the kept part is free, in parts of it.
 const AGAIN_PART: u64 = 4;
 
@@ -38,29 +43,41 @@ pub struct DiskSpace {
 struct Inner {
     is_short_here: AtomicBool,
     is_short: AtomicBool,
+    here: Mutex<Space>,
 }
 
 /// Of a file system, in bytes.
-#[derive(Clone, Copy, Debug)]
-struct Space {
-    free: u64,
-    all: u64,
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Space {
+    pub free: u64,
+    /// Without the part that is reserved for others.
+    pub all: u64,
 }
 
 impl Space {
     fn of(folder: &Path) -> std::io::Result<Space> {
         let found = rustix::fs::statvfs(folder)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Space { free: bytes(found.f_bavail), all: bytes(found.f_blocks) })
+        Ok(Space {
+            free: bytes(found.f_bavail),
+            all: bytes(found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
+        })
     }
 
     fn is_short(self, kept_bytes: u64, was_short: bool) -> bool {
-        let kept = kept_bytes.min(self.all / KEPT_PART_MAX);
+        self.is_below(kept_bytes.min(self.all / KEPT_PART_MAX), was_short)
+    }
+
+    fn is_below(self, kept: u64, was_short: bool) -> bool {
         self.free < if was_short { kept + kept / AGAIN_PART } else { kept }
     }
 }
 
 impl DiskSpace {
+    pub fn here(&self) -> Space {
+        *self.inner.here.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Whether the disk of this node is nearly full.
     pub fn is_short_here(&self) -> bool {
         self.inner.is_short_here.load(Ordering::Relaxed)
@@ -85,6 +102,7 @@ pub async fn watch(
     let size = gauge("disk_size_bytes", "Bytes of the disk of the data folder");
     let free = gauge("disk_free_bytes", "Bytes that are free on the disk of the data folder");
     let refusing = gauge("refusing_new_work", "1 while new work is refused, since the disks are nearly full");
+    let mut is_warned = false;
     loop {
         let (looked_at, was_short) = (folder.clone(), disk_space.is_short_here());
         // A disk that hangs keeps whoever looks at it waiting.
@@ -92,6 +110,15 @@ pub async fn watch(
             Ok(Ok(space)) => {
                 free.set(space.free as i64);
                 size.set(space.all as i64);
+                *disk_space.inner.here.lock().unwrap_or_else(PoisonError::into_inner) = space;
+                let is_low = space.is_below(space.all / WARNING_PART, is_warned);
+                if is_low && !is_warned {
+                    tracing::warn!(
+                        free_bytes = space.free,
+                        "less than a fifth of the disk is free; make room or add nodes"
+                    );
+                }
+                is_warned = is_low;
                 let is_short = space.is_short(kept_bytes, was_short);
                 disk_space.inner.is_short_here.store(is_short, Ordering::Relaxed);
                 if is_short && !was_short {
@@ -101,9 +128,14 @@ pub async fn watch(
             Ok(Err(error)) => tracing::warn!(%error, "the room on the disk is unknown"),
             Err(error) => tracing::warn!(%error, "the room on the disk was not looked at"),
         }
-        let members = groups.voters().len().max(1);
-        let short = usize::from(disk_space.is_short_here()) + short_elsewhere(&groups, &peers).await;
-        let is_short = members - short.min(members) <= members / 2;
+        // Who does not answer needs no room.
+        let others = peers.statuses().await;
+        let has_room = |node: &&u64| match others.get(node) {
+            Some(status) => !status.short_of_room,
+            None => **node != peers.identity().node_id || !disk_space.is_short_here(),
+        };
+        let mut shards = groups.iter().map(Group::voters).filter(|voters| !voters.is_empty());
+        let is_short = shards.any(|voters| 2 * voters.iter().filter(has_room).count() <= voters.len());
         if disk_space.inner.is_short.swap(is_short, Ordering::Relaxed) != is_short {
             match is_short {
                 true => tracing::error!("new work is refused: too few nodes have room on their disks"),
@@ -113,15 +145,6 @@ pub async fn watch(
         refusing.set(i64::from(is_short));
         tokio::time::sleep(LOOK_EVERY).await;
     }
-}
-
-/// How many of the other nodes say that their disks are nearly full. Who does not answer needs no room.
-async fn short_elsewhere(groups: &Groups, peers: &Peers) -> usize {
-    let me = peers.identity().node_id;
-    let others = groups.voters().into_iter().filter(|node| *node != me);
-    let asked =
-        others.map(|node| async move { peers.status(node).await.is_ok_and(|status| status.short_of_room) });
-    futures::future::join_all(asked).await.into_iter().filter(|is_short| *is_short).count()
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub(super) async fn watch(folder: &Folder, peers: &Peers, fitness: &Fitness) -> 
                 tracing::warn!(
                     node,
                     address,
-                    "a node does not answer; start it again, replace it or remove it"
+                    "a node does not answer, or belongs to another cluster; start it again, replace it or remove it"
                 );
             }
         }

@@ -210,7 +210,7 @@ pub struct Shown {
 /// Answers an operator, whichever node is asked.
 pub async fn answer(router: &Router, asked: Asked) -> Result<Vec<Shown>, Reject> {
     if let Asked::Order { action, subject } = asked {
-        for order in orders(router, action, &subject)? {
+        for order in orders(router, action, &subject).await? {
             carry_out(router, order).await?;
         }
     }
@@ -223,7 +223,31 @@ pub async fn answer(router: &Router, asked: Asked) -> Result<Vec<Shown>, Reject>
         reason: apart.reason.clone(),
         change: apart.change.clone(),
     };
-    Ok(router.register().all().into_iter().map(shown).collect())
+    Ok(of_cluster(router).await?.into_iter().map(shown).collect())
+}
+
+/// All that is set apart: in this node's shards, and as the leaders of the others tell.
+async fn of_cluster(router: &Router) -> Result<Vec<(u16, Arc<Apart>)>, Reject> {
+    let mut all = router.register().all();
+    for shard in router.shards().filter(|shard| router.tables().is_hollow((*shard).into())) {
+        let NodeReply::SetApart(found) =
+            messages::send(router, shard, NodeMessage::SetApart { shard }).await?
+        else {
+            return Err(misfit());
+        };
+        all.extend(found.into_iter().map(|apart| (shard, Arc::new(apart))));
+    }
+    Ok(all)
+}
+
+pub fn of_shard(router: &Router, shard: u16) -> Vec<Apart> {
+    router
+        .register()
+        .all()
+        .iter()
+        .filter(|(of, _)| *of == shard)
+        .map(|(_, apart)| (**apart).clone())
+        .collect()
 }
 
 fn shown(router: &Router, subject: &Subject) -> Named {
@@ -232,7 +256,7 @@ fn shown(router: &Router, subject: &Subject) -> Named {
     Named { what: what.to_owned(), namespace: namespace.unwrap_or_else(|_| namespace_id.to_owned()), id }
 }
 
-fn orders(router: &Router, action: Action, named: &Named) -> Result<Vec<Order>, Reject> {
+async fn orders(router: &Router, action: Action, named: &Named) -> Result<Vec<Order>, Reject> {
     if action == Action::SetApart {
         let namespace = router.cluster().borrow().namespace(&named.namespace)?.id.clone();
         let standalone = |kind| Subject::Standalone(StandaloneKey::new(kind, &namespace, &named.id));
@@ -247,7 +271,7 @@ fn orders(router: &Router, action: Action, named: &Named) -> Result<Vec<Order>, 
         let (reason, at) = ("an operator wanted it".to_owned(), router.clock().time());
         return Ok(vec![Order::SetApart { subject, reason, at }]);
     }
-    let known = router.register().all().into_iter().map(|(_, apart)| apart.subject.clone());
+    let known = of_cluster(router).await?.into_iter().map(|(_, apart)| apart.subject.clone());
     let meant: Vec<Subject> = known.filter(|subject| shown(router, subject) == *named).collect();
     if meant.is_empty() {
         return Err(Reject::NotFound(format!("{} {:?} is not set apart", named.what, named.id)));
@@ -275,7 +299,7 @@ async fn carry_out(router: &Router, order: Order) -> Result<(), Reject> {
     // Whoever asked wants to see it at once, here.
     let group = router.groups().get(u64::from(shard)).map_err(|_| no_leader())?;
     let applied = async {
-        while group.status().applied_index < index {
+        while !group.is_observer() && group.status().applied_index < index {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };

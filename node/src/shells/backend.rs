@@ -152,8 +152,8 @@ impl Backend for NodeBackend {
         self.node.clock.time()
     }
 
-    fn locate(&self, namespace_id: &str, key: &str) -> Place {
-        match self.router.locate(namespace_id, key) {
+    fn locate(&self, slot: u16) -> Place {
+        match self.router.place(self.router.shard_of_slot(slot)) {
             router::Place::Here { shard } => Place::Here(u64::from(shard)),
             router::Place::There { node, .. } => Place::There(node),
             router::Place::Nowhere { .. } => Place::Unknown,

@@ -1,140 +1,256 @@
-//! Backups: the rows of all shards at one moment.
+//! Backups: all shards at one moment.
 //!
-//! Shards send each other messages, so a backup must have no effect without its cause. A node pins its tables, and
-//! then asks every leader for its commit index. If no shard has come further than the pinned rows, these were the state
-//! of the whole cluster at the moment of the pin: the state that a power cut of all nodes would have left.
+//! Shards send each other messages, so a backup must have no effect without its cause. For each shard a node pins its
+//! tables. Then every leader is asked for its commit index. If no shard has come further than its pinned rows, these
+//! were the state of the whole cluster after the last pin: the state that a power cut of all nodes would have left.
 //!
 //! On a busy cluster that would never happen, so the leaders hold their proposals back for some milliseconds. Only
 //! progress depends on that. A hold that is lost, or ends early, costs another attempt.
+//!
+//! A full backup has the rows. An incremental one has the entries since an earlier backup.
 
 pub mod file;
-pub mod folder;
 pub mod restore;
+pub mod schedule;
+pub mod source;
+pub mod target;
 
 use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io::{self, BufWriter, Write},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
-use everlog_engine::base::{reject::Reject, time::Time};
-use everlog_raft_store::{KeyRange, View};
+use everlog_engine::base::reject::Reject;
 use futures::{
     StreamExt as _, TryStreamExt as _,
-    future::join_all,
+    future::{join_all, try_join_all},
     stream::{self, BoxStream},
 };
-use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
+use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::mpsc,
+    runtime::Handle,
+    sync::{OwnedMutexGuard, mpsc},
     task::spawn_blocking,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::{
-    base::config,
+    api::status::of_reject,
     consensus::folder::FORM,
-    host::Node,
     shells::{
-        barrier::{catch_up, committed, has_all, shards},
-        cluster::CLUSTER_SHARD,
+        barrier,
         members::NO_MAJORITY,
-        messages::{self, NodeMessage},
-        router::Router,
+        messages::{self, NodeMessage, NodeReply, misfit},
+        router::{Place, Router},
     },
 };
 use file::Header;
+use source::{Cursor, Pins, SourceReply, SourceRequest};
 
 /// Proposals are held back for so long at most.
 const HOLD_MILLIS: u16 = 1_000;
 const ATTEMPTS: usize = 30;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
-/// A node that needs longer to catch up would hold the others for long.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
+/// A leader that needs longer to answer would hold the others for long.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// An operator who takes nothing for so long is given up: the pinned rows take memory and disk.
 const READER_PATIENCE: Duration = Duration::from_secs(120);
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNKS_AHEAD: usize = 4;
-/// How often the folder of backups is looked at, at least.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// A backup that failed is tried again after so long, at the latest.
-const RETRY_AFTER: Duration = Duration::from_secs(300);
+
+/// The part of one node in backups.
+#[derive(Default)]
+pub struct Backups {
+    pins: Pins,
+    one_at_a_time: Arc<tokio::sync::Mutex<()>>,
+    status: Mutex<BackupStatus>,
+}
+
+/// The scheduled backups, as one node sees them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct BackupStatus {
+    /// Empty if there are none.
+    pub target: String,
+    pub every_seconds: u64,
+    /// The time of the newest one, in seconds since the Unix epoch.
+    pub newest: Option<i64>,
+    /// Why the last attempt failed.
+    pub error: Option<String>,
+}
+
+impl Backups {
+    pub fn status(&self) -> std::sync::MutexGuard<'_, BackupStatus> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// The state of the whole cluster at one moment.
 struct Cut {
     header: Header,
-    view: View,
+    pinned: Pinned,
+    /// By shard: where the reading begins.
+    cursors: Vec<Cursor>,
+}
+
+/// Rows that nodes keep as they are until this is dropped.
+struct Pinned {
+    router: Router,
+    id: u64,
+    /// By shard.
+    nodes: Vec<u64>,
+}
+
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        for node in BTreeSet::from_iter(self.nodes.drain(..)) {
+            let (router, id) = (self.router.clone(), self.id);
+            // A node that does not hear this lets go after a while.
+            tokio::spawn(async move { ask(&router, node, SourceRequest::Unpin { id }).await });
+        }
+    }
 }
 
 impl Cut {
-    async fn make(router: &Router) -> anyhow::Result<Cut> {
+    /// It is incremental if the logs reach back to `base`. This node makes no other one while the guard lives.
+    async fn make(router: &Router, base: Option<&Header>) -> anyhow::Result<(Cut, OwnedMutexGuard<()>)> {
+        let turn = timeout(READER_PATIENCE, router.backups().one_at_a_time.clone().lock_owned());
+        let turn = turn.await.context("this node is still busy with another backup")?;
         for _ in 0..ATTEMPTS {
-            // Nobody is held up for a node that is behind, or while a shard has no leader.
-            if let Ok(Ok(_)) = timeout(CATCH_UP_TIMEOUT, catch_up(router)).await {
+            // Nobody is held up while a shard has no leader.
+            if let Ok(Ok(_)) = timeout(LEADER_TIMEOUT, committed(router)).await {
                 let began = Instant::now();
                 let held = async {
                     hold(router, HOLD_MILLIS).await;
-                    pin(router).await
+                    Cut::find(router, base).await
                 };
-                let pinned = timeout(Duration::from_millis(HOLD_MILLIS.into()), held).await;
+                let found = timeout(Duration::from_millis(HOLD_MILLIS.into()), held).await;
                 hold(router, 0).await;
-                if let Ok(Ok(view)) = pinned {
+                if let Ok(Ok(cut)) = found {
                     tracing::info!(held_ms = began.elapsed().as_millis() as u64, "a backup begins");
-                    return Ok(Cut { header: header(router), view });
+                    return Ok((cut, turn));
                 }
             }
             ensure!(timeout(ATTEMPT_PAUSE, router.peers().cut_off()).await.is_err(), NO_MAJORITY);
         }
-        Err(anyhow!("a shard has no leader, or this node is behind; `everlog cluster status` shows which"))
+        Err(anyhow!("a shard has no leader; `everlog cluster status` shows which"))
     }
 
-    /// Blocks for as long as it takes to read all rows.
+    async fn find(router: &Router, base: Option<&Header>) -> Result<Cut, Reject> {
+        let mut before = committed(router).await?;
+        loop {
+            // Entries that were proposed before the hold are still being committed.
+            let now = committed(router).await?;
+            if now == before {
+                let cut = Cut::pin(router, base).await?;
+                if committed(router)
+                    .await?
+                    .iter()
+                    .zip(&cut.header.ends)
+                    .all(|(index, end)| *index <= end.index)
+                {
+                    return Ok(cut);
+                }
+            }
+            before = now;
+        }
+    }
+
+    /// Pins each shard on its leader.
+    async fn pin(router: &Router, base: Option<&Header>) -> Result<Cut, Reject> {
+        let node =
+            |shard| if let Place::There { node, .. } = router.place(shard) { node } else { router.me() };
+        let id = router.clock().seed();
+        let pinned = Pinned { router: router.clone(), id, nodes: router.shards().map(node).collect() };
+        let mut header = Header {
+            form: FORM,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            feature_level: 0,
+            cluster_id: router.peers().identity().cluster_id().unwrap_or_default().to_owned(),
+            time: router.clock().time(),
+            ends: Vec::new(),
+            base: None,
+        };
+        let base = base.filter(|it| it.cluster_id == header.cluster_id && it.time < header.time);
+        let since = &base.map(|base| base.ends.clone()).unwrap_or_default();
+        let asked = BTreeSet::from_iter(pinned.nodes.clone()).into_iter().map(|node| async move {
+            ask(router, node, SourceRequest::Pin { id, since: since.clone() })
+                .await
+                .map(|reply| (node, reply))
+        });
+        let replies = BTreeMap::from_iter(try_join_all(asked).await?);
+        let mut is_incremental = true;
+        for (shard, node) in router.shards().zip(&pinned.nodes) {
+            let SourceReply::Pinned { shards, feature_level } = &replies[node] else { return Err(misfit()) };
+            let (end, continues) = shards.get(&shard).ok_or_else(misfit)?;
+            header.ends.push(*end);
+            header.feature_level = header.feature_level.max(*feature_level);
+            is_incremental &= continues;
+        }
+        header.base = base.filter(|_| is_incremental).map(Header::name);
+        let cursors = match is_incremental {
+            true => since.iter().map(|end| Cursor::Entry(end.index + 1)).collect(),
+            false => router.shards().map(|_| Cursor::Row(Vec::new())).collect(),
+        };
+        Ok(Cut { header, pinned, cursors })
+    }
+
+    /// Blocks for as long as it takes to read everything. The shards take turns, so that no pin is idle.
     fn write(self, to: impl Write) -> io::Result<()> {
+        let Pinned { router, id, nodes } = &self.pinned;
         let mut writer = file::Writer::new(to, &self.header)?;
-        let all = KeyRange { from: Vec::new(), to: vec![u8::MAX; 3] };
-        self.view.read(&all, |key, value| writer.row(&key, &value.to_bytes()))?;
+        let mut left: VecDeque<(u16, Cursor)> = router.shards().zip(self.cursors).collect();
+        while let Some((shard, from)) = left.pop_front() {
+            let node = nodes[usize::from(shard)];
+            let failed = |reject| {
+                io::Error::other(format!("shard {shard} on node {node}: {}", of_reject(reject).message()))
+            };
+            let page =
+                Handle::current().block_on(ask(router, node, SourceRequest::Read { id: *id, shard, from }));
+            let SourceReply::Page { records, next } = page.map_err(failed)? else {
+                return Err(failed(misfit()));
+            };
+            records.iter().try_for_each(|(key, value)| writer.record(key, value))?;
+            left.extend(next.map(|next| (shard, next)));
+        }
         writer.finish()
     }
 }
 
-fn header(router: &Router) -> Header {
-    Header {
-        form: FORM,
-        release: env!("CARGO_PKG_VERSION").to_owned(),
-        cluster_id: router.peers().identity().cluster_id().unwrap_or_default().to_owned(),
-        shards: router.groups().iter().count() as u64,
-        time: router.clock().time(),
+async fn ask(router: &Router, node: u64, request: SourceRequest) -> Result<SourceReply, Reject> {
+    match messages::send_to_within(router, node, NodeMessage::Backup(request), PAGE_TIMEOUT).await? {
+        NodeReply::Backup(reply) => Ok(reply),
+        _ => Err(misfit()),
     }
 }
 
-async fn pin(router: &Router) -> Result<View, Reject> {
-    let mut before = catch_up(router).await?;
-    loop {
-        // Entries that were proposed before the hold are still being committed.
-        let now = catch_up(router).await?;
-        if now == before {
-            let view = router.tables().pin();
-            if has_all(&committed(router).await?, |group| view.applied(group)) {
-                return Ok(view);
-            }
-        }
-        before = now;
-    }
+async fn committed(router: &Router) -> Result<Vec<u64>, Reject> {
+    try_join_all(router.shards().map(|shard| barrier::committed(router, shard))).await
 }
 
 async fn hold(router: &Router, millis: u16) {
-    join_all(shards(router).map(|shard| messages::send(router, shard, NodeMessage::Hold { shard, millis })))
+    join_all(router.shards().map(|shard| messages::send(router, shard, NodeMessage::Hold { shard, millis })))
         .await;
 }
 
-/// The bytes of a backup file, for an operator.
-pub async fn stream(router: &Router) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-    let cut = Cut::make(router).await.map_err(|error| Status::unavailable(error.to_string()))?;
+/// The bytes of a backup file, for an operator. `base` is a header as JSON; anything else asks for a full backup.
+pub async fn stream(
+    router: &Router,
+    base: &str,
+) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+    let made = Cut::make(router, serde_json::from_str(base).ok().as_ref()).await;
+    let (cut, turn) = made.map_err(|error| Status::unavailable(error.to_string()))?;
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-    let writing = spawn_blocking(move || cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender))));
+    let writing = spawn_blocking(move || {
+        let _turn = turn;
+        cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender)))
+    });
     // The stream ends well only if the writing did.
     let end = async { writing.await?.map(|()| Bytes::new()) };
     let end = stream::once(end).map_err(|error| Status::internal(error.to_string()));
@@ -146,62 +262,11 @@ struct Chunks(mpsc::Sender<Bytes>);
 impl Write for Chunks {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.send_timeout(Bytes::copy_from_slice(bytes), READER_PATIENCE);
-        futures::executor::block_on(sent).map_err(|_| io::Error::other("nobody reads the backup"))?;
+        Handle::current().block_on(sent).map_err(|_| io::Error::other("nobody reads the backup"))?;
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-/// Makes the configured backups, whenever this node leads shard 0. The folder says when the next one is due.
-pub async fn keep_making(router: Router, node: Node) {
-    let config = &node.config.backup;
-    if config.folder.as_os_str().is_empty() {
-        return;
-    }
-    let (last, interval, failures) = (<Gauge>::default(), <Gauge>::default(), <Counter>::default());
-    interval.set(config.every_seconds as i64);
-    node.metrics.register(|registry| {
-        registry.register("backup_last_success_timestamp_seconds", "Time of the newest backup", last.clone());
-        registry.register("backup_interval_seconds", "Configured time between two backups", interval);
-        registry.register("everlog_backups_failed", "Scheduled backups that failed", failures.clone());
-    });
-    let every = Duration::from_secs(config.every_seconds);
-    loop {
-        sleep(LOOK_EVERY.min(every)).await;
-        match make_if_due(&router, config).await {
-            Ok(newest) => {
-                last.set(newest.proto().seconds);
-            }
-            Err(error) => {
-                failures.inc();
-                tracing::error!(folder = %config.folder.display(), "no backup was made: {error:#}");
-                sleep(RETRY_AFTER.min(every)).await;
-            }
-        }
-    }
-}
-
-/// Returns the time of the newest backup.
-async fn make_if_due(router: &Router, config: &config::Backup) -> anyhow::Result<Time> {
-    let (Header { cluster_id, time: now, .. }, path) = (header(router), config.folder.clone());
-    let mut ours = spawn_blocking(move || folder::of_cluster(&path, &cluster_id)).await??;
-    // A backup from the future, made under a wrong clock, must neither put off nor push out the others.
-    ours.retain(|(_, header)| header.time <= now + Duration::from_secs(1));
-    let newest = ours.last().map(|(_, header)| header.time).unwrap_or_default();
-    if now.since(newest).as_secs() < config.every_seconds || !router.leads(CLUSTER_SHARD) {
-        return Ok(newest);
-    }
-    let (cut, config) = (Cut::make(router).await?, config.clone());
-    spawn_blocking(move || {
-        let (path, summary) = folder::save(&config.folder, |file| Ok(cut.write(file)?))?;
-        tracing::info!(file = %path.display(), rows = summary.rows, "a backup was made");
-        for (old, _) in ours.iter().rev().skip(config.keep - 1) {
-            std::fs::remove_file(old)?;
-        }
-        Ok(summary.header.time)
-    })
-    .await?
 }

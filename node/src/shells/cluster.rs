@@ -16,6 +16,7 @@ use crate::{
     api::backend::DEFAULT_NAMESPACE,
     base::bounds::ENTRY_BYTES_MAX,
     shells::{
+        barrier,
         messages::{self, NodeMessage, NodeReply, misfit},
         router::{Place, Router},
     },
@@ -83,18 +84,9 @@ async fn decide_in_turn(router: Router, request: Request) -> Result<Reply, Rejec
     Ok(reply)
 }
 
-/// The index that the leader of shard 0 has applied, once a quorum has confirmed that it leads.
-pub async fn barrier_here(router: &Router) -> Result<u64, Reject> {
-    let group = router.groups().get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
-    group.read_index().await.map_err(|_| unavailable())
-}
-
 /// Brings this node's view up to everything that was acknowledged before.
 pub async fn refresh(router: &Router) -> Result<(), Reject> {
-    let NodeReply::Index(index) = messages::send(router, CLUSTER_SHARD, NodeMessage::ClusterBarrier).await?
-    else {
-        return Err(misfit());
-    };
+    let index = barrier::committed(router, CLUSTER_SHARD).await?;
     let group = router.groups().get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
     let caught_up = async {
         while group.status().applied_index < index {

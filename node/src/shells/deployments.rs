@@ -1,7 +1,7 @@
 //! Deployments as a node knows them, and how it asks for more.
 //!
 //! Every node applies every deployment's facts, so it has them all in memory and asks nobody where a task
-//! belongs. Only a change goes to the shard of the deployment's name: by hand, through the API; by a worker
+//! belongs. Only a change goes to the leader of shard 0: by hand, through the API; by a worker
 //! whose version polls a queue for the first time; by whoever counts what still runs on a version that
 //! drains.
 
@@ -14,7 +14,6 @@ use everlog_engine::{
     base::fairness::PRIORITY_DEFAULT,
     base::{
         codec::{CodecError, Proto},
-        key::SLOTS,
         reject::Reject,
         rows::{self, Kind},
         time::Time,
@@ -37,9 +36,10 @@ use tokio::sync::watch;
 use crate::{
     api::backend::QueueSeen,
     shells::{
+        cluster::{self, CLUSTER_SHARD},
         list::{self, ListQuery, Listed},
         messages::{self, NodeMessage, NodeReply, WireQueue, misfit},
-        router::{Place, Router},
+        router::Router,
     },
 };
 
@@ -89,17 +89,15 @@ impl Deployments {
         self.read().get(key).map_or(0, |state| state.head.routing.revision)
     }
 
-    /// Reads the deployments of these slots from the tables: after a start, or a snapshot.
-    pub fn load(&self, tables: &Tables, is_of: impl Fn(u16) -> bool) -> Result<(), CodecError> {
+    /// Reads the deployments from the tables: after a start, or a snapshot.
+    pub fn load(&self, tables: &Tables) -> Result<(), CodecError> {
         let mut directory = self.directory.write().unwrap_or_else(std::sync::PoisonError::into_inner);
-        directory.forget(&is_of);
-        for slot in (0..SLOTS).filter(|slot| is_of(*slot)) {
-            let (from, to) =
-                (rows::kind_start(slot, Kind::Deployment), rows::kind_end(slot, Kind::Deployment));
-            let rows = tables.scan(from, to).map(|(_, value)| value.to_bytes());
-            for state in deployment::rows::states(rows)? {
-                directory.put(&Arc::new(state));
-            }
+        *directory = Directory::default();
+        let slot = DeploymentKey::SLOT;
+        let rows =
+            tables.scan(rows::kind_start(slot, Kind::Deployment), rows::kind_end(slot, Kind::Deployment));
+        for state in deployment::rows::states(rows.map(|(_, value)| value.to_bytes()))? {
+            directory.put(&Arc::new(state));
         }
         drop(directory);
         self.changes.send_replace(());
@@ -138,8 +136,7 @@ pub async fn register(
 
 /// Tells a deployment something, wherever it lives.
 async fn tell(router: &Router, key: DeploymentKey, request: DeploymentRequest) -> Result<(), Reject> {
-    let shard = router.shard_of(key.namespace_id(), key.name());
-    messages::send(router, shard, NodeMessage::Deployment { key, request }).await.map(|_| ())
+    messages::send(router, CLUSTER_SHARD, NodeMessage::Deployment { key, request }).await.map(|_| ())
 }
 
 pub async fn tell_here(
@@ -249,16 +246,10 @@ pub fn versioning_info(
 
 /// The deployments of a namespace, everything that was acknowledged before included: those that changed last first.
 pub async fn list(router: &Router, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, Reject> {
-    let shards = router.cluster().borrow().slots.shards();
-    let parts = shards.into_iter().map(|shard| async move {
-        let message = NodeMessage::Deployments { shard, namespace_id: namespace_id.to_owned() };
-        match messages::send(router, shard, message).await? {
-            NodeReply::Deployments(states) => Ok(states),
-            _ => Err(misfit()),
-        }
-    });
-    let parts = futures::future::try_join_all(parts).await?;
-    let mut states: Vec<Arc<DeploymentState>> = parts.into_iter().flatten().map(Arc::new).collect();
+    cluster::refresh(router).await?;
+    let directory = router.deployments().read();
+    let mut states: Vec<_> =
+        directory.all().filter(|state| state.key.namespace_id() == namespace_id).cloned().collect();
     states.sort_by(|one, other| {
         let order = |state: &DeploymentState| (std::cmp::Reverse(state.changed_at()), state.key.clone());
         order(one).cmp(&order(other))
@@ -266,23 +257,7 @@ pub async fn list(router: &Router, namespace_id: &str) -> Result<Vec<Arc<Deploym
     Ok(states)
 }
 
-/// Those of a shard that this node leads.
-pub async fn list_shard(
-    router: &Router,
-    shard: u16,
-    namespace_id: &str,
-) -> Result<Vec<DeploymentState>, Reject> {
-    let group = router.groups().get(u64::from(shard)).map_err(|_| no_leader())?;
-    group.read_index().await.map_err(|_| no_leader())?;
-    let cluster = router.cluster().borrow().clone();
-    let directory = router.deployments().read();
-    let states = directory.all().filter(|state| {
-        state.key.namespace_id() == namespace_id && cluster.shard_of(state.key.slot()) == Some(shard)
-    });
-    Ok(states.map(|state| (**state).clone()).collect())
-}
-
-/// Looks after versions that drain, for the deployments whose shards this node leads: they have drained when
+/// Looks after versions that drain, while this node leads their shard: they have drained when
 /// no workflow that runs is pinned to them.
 pub async fn watch_drainage(router: Router, times: DrainageTimes) {
     loop {
@@ -308,9 +283,8 @@ fn due(router: &Router, times: DrainageTimes) -> Vec<(DeploymentKey, String)> {
     let draining = VersionDrainageStatus::Draining as i32;
     let directory = router.deployments().read();
     let mut due = Vec::new();
-    for state in directory.all() {
-        let is_here = matches!(router.locate(state.key.namespace_id(), state.key.name()), Place::Here { .. });
-        for (build_id, version) in state.versions.iter().filter(|_| is_here) {
+    for state in directory.all().filter(|_| router.leads(CLUSTER_SHARD)) {
+        for (build_id, version) in &state.versions {
             let drainage = version.drainage.as_ref().filter(|drainage| drainage.status == draining);
             if drainage.is_some_and(|drainage| times.is_due(drainage.changed, drainage.checked, now)) {
                 due.push((state.key.clone(), build_id.clone()));

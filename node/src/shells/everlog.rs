@@ -13,23 +13,25 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use crate::{
-    api::{Frontend, checks::dynamic_config::DynamicConfig, grpc::metrics::ApiMetrics},
+    api::{Frontend, checks::dynamic_config::DynamicConfig, ui},
     base::{clock::Clock, config::Config},
     consensus::peer::{Handlers, InternalHandler},
     host::{Application, Node, Services},
     shells::{
         backend::NodeBackend,
-        backup, batches,
+        backup::{self, target::Target},
+        batches,
         cluster::{self, Founding},
-        deployments,
+        console, deployments,
         machine::{ClusterView, StateMachine},
         members,
         messages::{self, NodeMessage, NodeReply},
         messenger::Messenger,
-        queue, retention,
+        metrics, queue, retention,
         router::Router,
         shard::{self, Environment, NodeWorld},
         time_skipping::{self, TestClock},
+        upgrade,
     },
 };
 
@@ -60,6 +62,7 @@ impl Everlog {
 
 impl Application for Everlog {
     fn check(&self, config: &Config) -> anyhow::Result<Vec<String>> {
+        Target::new(&config.backup.target)?;
         Ok(dynamic_config(config)?.1)
     }
 
@@ -78,6 +81,7 @@ impl Application for Everlog {
         let view = machine.cluster();
         let has_begun = has_begun(view.clone(), self.founding.clone());
         node.health.check("namespaces", has_begun.clone());
+        node.health.check("joined", members::has_joined(view.clone(), node.config.node_id));
         let (dynamic, warnings) = dynamic_config(&node.config)?;
         for warning in warnings {
             tracing::warn!("{warning}");
@@ -119,6 +123,19 @@ impl Application for Everlog {
             let follow = follow_leaders(group.leadership(), shards.clone(), queues.clone());
             tasks.push(("what follows the leaders", tokio::spawn(follow)));
         }
+        if !node.config.backup.target.is_empty() {
+            let (config, target) = (node.config.backup.clone(), Target::new(&node.config.backup.target)?);
+            tasks.push((
+                "what makes backups",
+                tokio::spawn(backup::schedule::keep_making(router.clone(), config, target)),
+            ));
+        }
+        let mut assets = node.config.ui.assets.clone();
+        if node.config.ui.listen.is_some() && assets.as_os_str().is_empty() {
+            assets = node.config.data_dir.join("web-ui");
+            tokio::spawn(ui::unpack(assets.clone()));
+        }
+        let upgrade_after = std::time::Duration::from_secs(node.config.upgrade_after_seconds);
         tasks.extend([
             (
                 "what makes the first namespace",
@@ -129,7 +146,11 @@ impl Application for Everlog {
                 tokio::spawn(deployments::watch_drainage(router.clone(), dynamic.drainage())),
             ),
             ("what follows the list of members", tokio::spawn(members::follow(router.clone(), node.clone()))),
-            ("what makes backups", tokio::spawn(backup::keep_making(router.clone(), node.clone()))),
+            (
+                "what raises the feature level",
+                tokio::spawn(upgrade::raise_when_due(router.clone(), upgrade_after)),
+            ),
+            ("what counts open workflows", tokio::spawn(metrics::count_open(router.clone()))),
             ("what carries out batches", tokio::spawn(batches::carry_out(router.clone()))),
             (
                 "what empties deleted namespaces",
@@ -150,11 +171,11 @@ impl Application for Everlog {
             time,
             has_begun: Box::new(has_begun),
         });
-        let frontend = Frontend::new(backend, dynamic.clone(), Arc::new(ApiMetrics::new(&node.metrics)));
+        let frontend = Frontend::new(backend, dynamic.clone(), router.work_metrics().api.clone());
         Ok(Services {
             api: frontend.routes()?,
             http: frontend.http(),
-            ui: frontend.ui(&node.config.ui.assets),
+            ui: frontend.ui(&assets).merge(console::routes(router.clone(), node.clone())),
             handlers: Handlers {
                 internal: Arc::new(Answers { router }),
                 forward: Arc::new(frontend.forwarded_routes()),
@@ -236,6 +257,9 @@ fn limits_of(
             Ok(namespace) => dynamic.limits(&crate::shells::backend::shown(namespace)),
             Err(_) => Arc::default(),
         };
+        if limits.feature_level != cluster.feature_level {
+            Arc::make_mut(&mut limits).feature_level = cluster.feature_level;
+        }
         if skips_time {
             Arc::make_mut(&mut limits).retention = DURATION_MAX;
         }
@@ -267,8 +291,8 @@ struct Answers {
 
 #[tonic::async_trait]
 impl InternalHandler for Answers {
-    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        backup::stream(&self.router).await
+    async fn backup(&self, base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+        backup::stream(&self.router, base).await
     }
 
     async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {

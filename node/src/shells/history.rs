@@ -20,28 +20,39 @@ use crate::{
 
 /// How long this node may take to apply what another one has told it of.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(5);
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 
 /// Rows of a run's history: each a `History` message with the events of one commit.
 pub async fn read(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
     if read.to < read.from {
         return Ok(Vec::new());
     }
-    let place = router.locate(&run.workflow.namespace_id, &run.workflow.workflow_id);
-    // A follower hears late what is committed, so asking is faster than waiting. It waits if the leader is gone.
-    if let Place::There { node, .. } = place
-        && !has_applied(router.tables(), run, read.to)
-        && let Ok(NodeReply::History(rows)) =
-            messages::send_to(router, node, NodeMessage::History { run: run.clone(), read }).await
-    {
-        return Ok(rows);
+    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+    loop {
+        if let Ok(rows) = read_here(router, run, read) {
+            return Ok(rows);
+        }
+        // A follower hears late what is committed, and an observer never.
+        if let Place::There { node, .. } =
+            router.locate(&run.workflow.namespace_id, &run.workflow.workflow_id)
+            && let Ok(NodeReply::History(rows)) =
+                messages::send_to(router, node, NodeMessage::History { run: run.clone(), read }).await
+        {
+            return Ok(rows);
+        }
+        if tokio::time::Instant::now() >= deadline {
+            return Err(behind());
+        }
+        tokio::time::sleep(CATCH_UP_PAUSE).await;
     }
-    read_here(router.tables(), run, read).await
 }
 
 /// The same from the tables of this node alone.
-pub async fn read_here(tables: &Tables, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
-    catch_up(tables, run, read.to).await?;
+pub fn read_here(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
+    let tables = router.tables();
+    if !has_applied(tables, run, read.to) {
+        return Err(behind());
+    }
     let (start, number) = (rows::history_start(run), |event_id: i64| event_id.max(0) as u64);
     let end = number(read.to.saturating_add(1));
     // The row that holds the first event may begin before it.
@@ -61,19 +72,12 @@ pub async fn read_here(tables: &Tables, run: &RunKey, read: HistoryRead) -> Resu
             break;
         }
     }
-    Ok(found)
-}
-
-/// Waits until this node has applied the run up to an event. Its shard's leader may be another node.
-async fn catch_up(tables: &Tables, run: &RunKey, event_id: i64) -> Result<(), Reject> {
-    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
-    while !has_applied(tables, run, event_id) {
-        if tokio::time::Instant::now() >= deadline {
-            return Err(behind());
-        }
-        tokio::time::sleep(CATCH_UP_PAUSE).await;
+    // The shard may have left this node meanwhile.
+    if router.group(router.shard_of_slot(run.workflow.slot()))?.is_observer() {
+        Err(behind())
+    } else {
+        Ok(found)
     }
-    Ok(())
 }
 
 fn has_applied(tables: &Tables, run: &RunKey, event_id: i64) -> bool {

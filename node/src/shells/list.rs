@@ -104,6 +104,31 @@ pub async fn count_of_shard(
     .await
 }
 
+/// The open workflows of a namespace in the shards that this node takes itself to lead. It reads tallies, and blocks.
+pub fn open_here(router: &Router, namespace_id: &str) -> Option<i64> {
+    let query = "ExecutionStatus = 'Running'".to_owned();
+    let query = ListQuery {
+        namespace_id: namespace_id.to_owned(),
+        query,
+        after: Vec::new(),
+        most: 1,
+        of: Listed::Workflows,
+    };
+    let slots =
+        router.shards().filter(|shard| router.leads(*shard)).flat_map(|shard| router.register().slots(shard));
+    let blocks: Vec<u16> = slots.copied().step_by(usize::from(SLOTS_PER_BLOCK)).collect();
+    let filter = parse(router, &query).ok()?;
+    let search = Search {
+        namespace_id,
+        filter: &filter,
+        blocks: &blocks,
+        after: &[],
+        reads_max: READS_MAX,
+        row_of_state: list::row_of_state,
+    };
+    Some(search.count(&Counted { tables: router.tables(), reads: Cell::new(0) }).ok()?.0.total)
+}
+
 /// Behind what the rows of a list lie that has no index.
 fn starts(search: &Search<'_>, of: Listed) -> Option<Vec<Vec<u8>>> {
     let namespace_id = search.namespace_id;
@@ -148,6 +173,10 @@ async fn in_shard<T: Send + 'static>(
         outcome
     });
     let read = read.await.map_err(|error| Reject::Internal(error.to_string()))?;
+    if group.is_observer() {
+        // The shard has left this node meanwhile.
+        return Err(no_leader());
+    }
     read.map_err(|error| Reject::Internal(format!("a row of a list is unreadable: {error}")))
 }
 

@@ -90,7 +90,7 @@ impl StateMachine {
         let _ = self.tables.set(tables.clone());
         self.loaded(tables)?;
         (0..self.shards).for_each(|shard| self.register.load(shard, tables));
-        self.deployments.load(tables, |_| true)
+        self.deployments.load(tables)
     }
 
     /// The cluster's state as the rows have it. After a start, entries may be applied before anybody has asked for it.
@@ -146,16 +146,7 @@ impl Machine for StateMachine {
     }
 
     fn ranges(&self, group: u64) -> Vec<KeyRange> {
-        let slots = self.register.slots(group as u16);
-        let mut ranges: Vec<KeyRange> = Vec::new();
-        if let (Some(first), Some(last)) = (slots.first(), slots.last()) {
-            ranges.push(KeyRange { from: rows::slot_start(*first), to: rows::slot_start(last + 1) });
-        }
-        if group == 0 {
-            let cluster = cluster::rows::range();
-            ranges.push(KeyRange { from: cluster.start, to: cluster.end });
-        }
-        ranges
+        ranges(&self.register, group as u16)
     }
 
     fn restored(&self, group: u64) {
@@ -163,12 +154,12 @@ impl Machine for StateMachine {
         let shard = group as u16;
         self.register.forget(shard);
         self.register.load(shard, tables);
-        if group == 0 {
-            *self.is_loaded() = false;
+        if group != 0 {
+            return;
         }
-        let is_of = |slot| self.register.slots(shard).contains(&slot);
+        *self.is_loaded() = false;
         let loaded = self.loaded(tables).map(drop);
-        if let Err(error) = loaded.and_then(|()| self.deployments.load(tables, is_of)) {
+        if let Err(error) = loaded.and_then(|()| self.deployments.load(tables)) {
             panic!("the state in a snapshot is unreadable: {error}");
         }
     }
@@ -218,6 +209,19 @@ impl StateMachine {
         self.cluster.send_replace(known);
         outcome
     }
+}
+
+/// The keys of a shard's rows, in order.
+pub fn ranges(register: &Register, shard: u16) -> Vec<KeyRange> {
+    let (slots, mut ranges) = (register.slots(shard), Vec::new());
+    if let (Some(first), Some(last)) = (slots.first(), slots.last()) {
+        ranges.push(KeyRange { from: rows::slot_start(*first), to: rows::slot_start(last + 1) });
+    }
+    if shard == 0 {
+        let cluster = cluster::rows::range();
+        ranges.push(KeyRange { from: cluster.start, to: cluster.end });
+    }
+    ranges
 }
 
 /// A state in the tables' memory.

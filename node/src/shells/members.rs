@@ -1,8 +1,8 @@
 //! Nodes come and go.
 //!
 //! An operator, or a node that joins, changes the list of members in the cluster's state and nothing else. Every node
-//! follows that list: it connects to the members, and moves the groups that it leads towards them. The leader of shard
-//! 0 writes down when all groups have arrived. No step depends on memory, so any node may die at any moment.
+//! follows that list: it connects to the members, and moves the groups that it leads to their places. The leader of
+//! shard 0 writes down when all groups have arrived. No step depends on memory, so any node may die at any time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,9 @@ use std::{
 
 use everlog_engine::{
     base::reject::Reject,
-    cluster::{Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Reply, Request},
+    cluster::{
+        Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Reply, Request, ShardPlacement,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,18 +24,21 @@ use crate::{
     },
     consensus::{
         peer::{self, Source},
-        raft::{Group, Membership, Step, Wanted},
+        raft::{Group, Step, Wanted},
     },
     host::Node,
     shells::{
         barrier,
         cluster::{self, CLUSTER_SHARD},
+        machine::ClusterView,
         messages::{self, NodeMessage, NodeReply},
         router::Router,
+        upgrade,
     },
 };
 
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// A change of the members that fails so often in a row is worth a warning.
+const FAILURES_MIN: usize = 40;
 const TRIES_MAX: usize = 10;
 pub const NO_MAJORITY: &str = "this node reaches no majority. Start the other nodes; if they are gone for good, see \
                                `everlog cluster recover --help`";
@@ -48,13 +53,46 @@ pub enum MemberRequest {
     Drain(NodeId),
     Resume(NodeId),
     Remove(NodeId),
+    SetReplicas(u8),
+    /// Raises the feature level as far as all nodes can read.
+    Upgrade,
+    /// For the leader of a shard: refused unless the group has let go of a node for good.
+    HasLeft {
+        shard: u16,
+        node: NodeId,
+    },
+}
+
+/// The members, as one node knows them.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Listed {
+    pub members: Vec<Member>,
+    pub placement: ShardPlacement,
+    pub feature_level: u32,
+}
+
+/// A state in the words of operators.
+pub fn state_name(state: MemberState) -> &'static str {
+    match state {
+        MemberState::Learner => "joining",
+        MemberState::Voter => "voter",
+        MemberState::Draining => "drained",
+        MemberState::Leaving | MemberState::Removed => "leaving",
+    }
 }
 
 /// This node, as the list of members should have it.
 pub fn describe(config: &Config) -> NodeInfo {
     let me = config.me();
     let name = if config.name.is_empty() { me.peer.clone() } else { config.name.clone() };
-    NodeInfo { id: me.id, name, peer_address: me.peer, public_address: me.api, feature_level: FEATURE_LEVEL }
+    NodeInfo {
+        id: me.id,
+        name,
+        zone: config.zone.clone(),
+        peer_address: me.peer,
+        public_address: me.api,
+        feature_level: FEATURE_LEVEL,
+    }
 }
 
 /// A node, as Raft groups have it.
@@ -71,15 +109,36 @@ pub async fn answer(router: &Router, asked: MemberRequest) -> Result<NodeReply, 
     }
     let request = match asked {
         MemberRequest::List => {
-            return Ok(NodeReply::Members(router.cluster().borrow().members.values().cloned().collect()));
+            let cluster = router.cluster().borrow();
+            let (members, placement) =
+                (cluster.members.values().cloned().collect(), cluster.placement.clone());
+            return Ok(NodeReply::Members(Listed {
+                members,
+                placement,
+                feature_level: cluster.feature_level,
+            }));
         }
+        MemberRequest::HasLeft { shard, node } => {
+            barrier::committed_here(router, shard).await?;
+            let members = router.group(shard)?.membership();
+            let has_left = members.is_settled() && !members.has(node);
+            return has_left
+                .then_some(NodeReply::Done)
+                .ok_or_else(|| Reject::Unavailable(format!("shard {shard} has the node")));
+        }
+        MemberRequest::SetReplicas(replicas) => Request::SetReplicas { replicas },
+        MemberRequest::Upgrade => upgrade::request(router, Duration::ZERO).await?,
         MemberRequest::Join(node) => Request::Join { node, live: live(router).await },
         MemberRequest::Announce(node) => {
             // The address was checked above.
             let _ = router.peers().learn(node.id, &node.peer_address, Source::Announcement);
             Request::Announce { node }
         }
-        MemberRequest::Drain(node) => Request::Drain { node, live: live(router).await },
+        MemberRequest::Drain(node) => {
+            let live = live(router).await;
+            check_majorities_without(router, node, &live)?;
+            Request::Drain { node, live }
+        }
         MemberRequest::Resume(node) => Request::Resume { node },
         MemberRequest::Remove(node) => Request::Remove { node, live: live(router).await },
     };
@@ -87,6 +146,31 @@ pub async fn answer(router: &Router, asked: MemberRequest) -> Result<NodeReply, 
         biased;
         () = router.peers().cut_off() => Err(Reject::Unavailable(NO_MAJORITY.into())),
         decided = decide_patiently(router, request) => decided.map(NodeReply::Cluster),
+    }
+}
+
+/// Only the groups know where the shards are at this moment.
+fn check_majorities_without(router: &Router, node: NodeId, live: &[NodeId]) -> Result<(), Reject> {
+    for group in router.groups().iter() {
+        let voters = group.voters();
+        let left = voters.iter().filter(|voter| **voter != node && live.contains(voter)).count();
+        if voters.contains(&node) && 2 * left <= voters.len() {
+            return Err(Reject::FailedPrecondition(format!(
+                "without node {node}, shard {} would have no majority",
+                group.id()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The check of `/readyz` that fails until this node has its shards.
+pub fn has_joined(view: ClusterView, me: NodeId) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
+    move || {
+        let members = &view.borrow().members;
+        let has_joined =
+            members.is_empty() || members.get(&me).is_some_and(|me| me.state != MemberState::Learner);
+        if has_joined { Ok(()) } else { Err("the shards of this node are on their way to it".to_owned()) }
     }
 }
 
@@ -113,21 +197,28 @@ async fn live(router: &Router) -> Vec<NodeId> {
 pub async fn follow(router: Router, node: Node) {
     let mut stopping = node.stopping.clone();
     let connecting = async {
-        let mut remembered = BTreeMap::new();
+        let (mut remembered, mut is_failing) = (BTreeMap::new(), false);
         loop {
             let cluster = router.cluster().borrow().clone();
             connect(&node, &cluster);
-            if cluster.members != remembered && remember(&node, &cluster).await {
-                remembered = cluster.members.clone();
+            if cluster.members != remembered {
+                match remember(&node, &cluster).await {
+                    Ok(()) => (remembered, is_failing) = (cluster.members.clone(), false),
+                    Err(_) if std::mem::replace(&mut is_failing, true) => {}
+                    Err(error) => tracing::warn!("the members are not written to the data folder: {error:#}"),
+                }
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };
     // This waits for other nodes, and connecting to them must not wait for it.
     let changing = async {
+        let mut failures = 0;
         loop {
-            if let Err(error) = change_groups(&router).await.and(note_progress(&router).await) {
-                tracing::debug!(?error, "the members are looked at again");
+            let changed = change_groups(&router).await.and(note_progress(&router, &node.config).await);
+            failures = if changed.is_ok() { 0 } else { failures + 1 };
+            if let (Err(error), FAILURES_MIN) = (changed, failures) {
+                tracing::warn!(?error, "a change of the members is stuck; see `everlog cluster status`");
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -140,7 +231,8 @@ pub async fn follow(router: Router, node: Node) {
 
 /// Brings connections and fitness in line with the list.
 fn connect(node: &Node, cluster: &Cluster) {
-    node.peers.set_voters(node.groups.voters());
+    node.identity.hear_feature_level(cluster.feature_level);
+    node.peers.set_voters(node.groups.iter().map(Group::voters).collect());
     for Member { info, state, .. } in cluster.members.values() {
         if *state == MemberState::Removed {
             node.peers.forget(info.id);
@@ -156,14 +248,13 @@ fn connect(node: &Node, cluster: &Cluster) {
     node.fitness.set(Cause::Operator, why.map(|why| (Grade::Unfit, why.to_owned())));
 }
 
-/// Writes the members into the data folder. False if that failed.
-async fn remember(node: &Node, cluster: &Cluster) -> bool {
+/// Writes the members into the data folder.
+async fn remember(node: &Node, cluster: &Cluster) -> anyhow::Result<()> {
     let voters = cluster.members.values().filter(|member| member.votes());
     let voters = voters.map(|member| (member.info.id, member.info.peer_address.clone())).collect();
     let removed = cluster.members.values().filter(|member| member.state == MemberState::Removed);
     let (removed, folder) = (removed.map(|member| member.info.id).collect(), node.folder.clone());
-    let written = tokio::task::spawn_blocking(move || folder.remember_members(voters, removed)).await;
-    matches!(written, Ok(Ok(())))
+    Ok(tokio::task::spawn_blocking(move || folder.remember_members(voters, removed)).await??)
 }
 
 /// Corrects this node's entry in the list. The other nodes pass that on: no leader reaches a node that has moved.
@@ -209,7 +300,8 @@ async fn change_groups(router: &Router) -> Result<(), Reject> {
     // An old list could bring back a node that has left.
     cluster::refresh(router).await?;
     let unfit = router.cluster().borrow().members.keys().copied().filter(|node| !is_fit(node)).collect();
-    let changes = steps(router, unfit).into_iter().map(|(group, step)| group.change_members(step));
+    let changes =
+        steps(router, unfit).into_iter().map(|(group, step)| group.change_members(step, router.peers()));
     futures::future::join_all(changes)
         .await
         .into_iter()
@@ -219,20 +311,21 @@ async fn change_groups(router: &Router) -> Result<(), Reject> {
 
 fn steps(router: &Router, unfit: BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
     let cluster = router.cluster().borrow().clone();
-    let (staying, leaving): (Vec<_>, Vec<_>) = cluster.members.values().partition(|member| member.stays());
-    let wanted = Wanted {
-        staying: staying.iter().map(|member| (member.info.id, addresses(&member.info))).collect(),
-        leaving: leaving.iter().map(|member| member.info.id).collect(),
-        unfit,
-    };
+    let leaving: BTreeSet<NodeId> =
+        cluster.members.values().filter(|it| !it.stays()).map(|it| it.info.id).collect();
     let step = |group: &Group| {
-        let mut wanted = wanted.clone();
-        if group.id() == u64::from(CLUSTER_SHARD) {
-            // This shard tells a node that it is leaving, so it lets go last.
-            wanted
-                .leaving
-                .retain(|node| !router.groups().iter().skip(1).any(|other| other.membership().has(*node)));
-        }
+        let voters = cluster.placement.voters.get(group.id() as usize)?.clone();
+        // Shard 0 tells a node that it is leaving, so it lets go last.
+        let is_wanted = |member: &&Member| match group.id() == u64::from(CLUSTER_SHARD) {
+            true => {
+                member.stays()
+                    || router.groups().iter().skip(1).any(|other| other.membership().has(member.info.id))
+            }
+            false => voters.contains(&member.info.id),
+        };
+        let members =
+            cluster.active_members().filter(is_wanted).map(|it| (it.info.id, addresses(&it.info))).collect();
+        let wanted = Wanted { members, voters, leaving: leaving.clone(), unfit: unfit.clone() };
         group.membership().next_step(&wanted, router.me())
     };
     let led = router.groups().iter().filter(|group| group.leadership().borrow().is_me);
@@ -240,7 +333,7 @@ fn steps(router: &Router, unfit: BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
 }
 
 /// Writes into the list how far the groups have come.
-async fn note_progress(router: &Router) -> Result<(), Reject> {
+async fn note_progress(router: &Router, config: &Config) -> Result<(), Reject> {
     if !router.leads(CLUSTER_SHARD) {
         return Ok(());
     }
@@ -249,26 +342,35 @@ async fn note_progress(router: &Router) -> Result<(), Reject> {
         let founder = |(id, member): (NodeId, everlog_raft_store::Member)| NodeInfo {
             id,
             name: member.peer_address.clone(),
+            zone: String::new(),
             peer_address: member.peer_address,
             public_address: member.api_address,
             feature_level: cluster.feature_level,
         };
         let voters = router.groups().members().into_iter().map(founder).collect();
+        cluster::decide_here(router, Request::SetReplicas { replicas: config.raft.replicas }).await?;
         cluster::decide_here(router, Request::Enroll { voters }).await?;
     }
     for Member { info: NodeInfo { id: node, name, .. }, state, .. } in cluster.active_members() {
-        let everywhere = |holds: fn(&Membership, NodeId) -> bool| {
-            router.groups().iter().map(Group::membership).all(|it| it.is_settled() && holds(&it, *node))
+        let groups = || router.groups().iter().map(Group::membership).zip(&cluster.placement.voters);
+        let has_its_shards = || {
+            router.groups().members().contains_key(node)
+                && groups().all(|(it, wanted)| {
+                    !wanted.contains(node) || (it.is_settled() && it.voters.contains(node))
+                })
         };
-        if *state == MemberState::Learner && everywhere(|it, node| it.voters.contains(&node)) {
+        if *state == MemberState::Learner && has_its_shards() {
             cluster::decide_here(router, Request::Promote { node: *node }).await?;
-            tracing::info!(node, name, "a node has joined, and votes in all shards");
-        } else if *state == MemberState::Leaving && everywhere(|it, node| !it.has(node)) {
+            tracing::info!(node, name, "a node has joined, and votes in all of its shards");
+        } else if *state == MemberState::Leaving && groups().all(|(it, _)| !it.has(*node)) {
             // This node's view of a group may be from before the other one came.
-            let is_current =
-                matches!(tokio::time::timeout(CATCH_UP_TIMEOUT, barrier::catch_up(router)).await, Ok(Ok(_)));
-            if !is_current || !everywhere(|it, node| !it.has(node)) {
-                continue;
+            for shard in router.shards() {
+                messages::send(
+                    router,
+                    shard,
+                    NodeMessage::Members(MemberRequest::HasLeft { shard, node: *node }),
+                )
+                .await?;
             }
             cluster::decide_here(router, Request::Left { node: *node }).await?;
             tracing::info!(node, name, "a node has left the cluster");

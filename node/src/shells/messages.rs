@@ -13,7 +13,7 @@ use everlog_engine::{
         time::Time,
     },
     cluster::{self, work::Work},
-    deployment::{DeploymentKey, DeploymentState, Placement, WorkerVersion, request::DeploymentRequest},
+    deployment::{DeploymentKey, Placement, WorkerVersion, request::DeploymentRequest},
     queue::{QueueKey, QueueKind, Refusal, Task, TaskKey},
     runs::{
         message::{Message, Outcome},
@@ -24,7 +24,10 @@ use everlog_engine::{
     },
     schedule::ask::{Ask, Asked},
     shard::{NoRoom, OfferedTask},
-    subject::{SubjectRequest, apart::Order},
+    subject::{
+        SubjectRequest,
+        apart::{Apart, Order},
+    },
     visibility::{Counts, Part},
     worker,
 };
@@ -39,7 +42,14 @@ use serde::{Deserialize, Serialize};
 use crate::{
     api::backend::{HistoryRead, NexusAnswered, QueueSeen},
     shells::{
-        apart, batches::Leftover, list::ListQuery, members, nexus::NexusDispatch, workers::WorkersAsked,
+        apart,
+        backup::source::{SourceReply, SourceRequest},
+        batches::Leftover,
+        console,
+        list::ListQuery,
+        members,
+        nexus::NexusDispatch,
+        workers::WorkersAsked,
     },
 };
 
@@ -95,8 +105,6 @@ pub enum NodeMessage {
     },
     /// A change of the cluster's state, for the leader of shard 0.
     Cluster(cluster::Request),
-    /// Answered when the leader of shard 0 has confirmed that it leads: with the index it has applied.
-    ClusterBarrier,
     /// For a workflow of a shard that the other node leads.
     Message(Message),
     /// What the other node has heard of workers.
@@ -106,10 +114,9 @@ pub enum NodeMessage {
         key: DeploymentKey,
         request: DeploymentRequest,
     },
-    /// A shard's deployments of a namespace.
-    Deployments {
+    /// The subjects of a shard that are set apart.
+    SetApart {
         shard: u16,
-        namespace_id: String,
     },
     /// What a queue has seen of the workers of a version.
     QueueSeen {
@@ -161,6 +168,10 @@ pub enum NodeMessage {
         shard: u16,
         millis: u16,
     },
+    /// A step of a backup, for a node that has some of its shards.
+    Backup(SourceRequest),
+    /// The figures of a node for the cluster's page.
+    Overview,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -181,11 +192,13 @@ pub enum NodeReply {
         read_to: Option<Vec<u8>>,
     },
     Nexus(NexusAnswered),
-    Deployments(Vec<DeploymentState>),
+    SetApart(Vec<Apart>),
     QueueSeen(QueueSeen),
     Apart(Vec<apart::Shown>),
     History(Vec<Bytes>),
-    Members(Vec<cluster::Member>),
+    Members(members::Listed),
+    Backup(SourceReply),
+    Overview(console::NodeOverview),
 }
 
 /// A task on its way to a worker.
@@ -197,7 +210,7 @@ pub enum HandedOut {
     Nexus(Box<PollNexusTaskQueueResponse>),
 }
 
-/// The same between nodes. The worker's node has the run's history itself, so only its span travels.
+/// The same between nodes. The worker's node may have the run's history itself, so only its span travels.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum WireHandedOut {
     Workflow {

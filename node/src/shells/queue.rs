@@ -320,6 +320,7 @@ impl Shell {
             Message::Offer { key, task } => match self.place(&key, &task) {
                 Some(version) => {
                     let key = QueueKey { version, ..key };
+                    self.router.work_metrics().task_offered(key.kind);
                     if key.kind != QueueKind::Sticky && !self.queues.is_polled(now, &key) {
                         self.router.work_metrics().task_unpolled(key.kind);
                     }

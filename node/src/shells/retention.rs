@@ -40,6 +40,9 @@ pub async fn enforce(router: Router) {
                     pending.remove(&id);
                 }
                 Ok(false) => break,
+                Err(reject) if is_due => {
+                    tracing::warn!(namespace_id = id, ?reject, "old runs could not be deleted")
+                }
                 Err(reject) => tracing::debug!(namespace_id = id, ?reject, "a sweep is tried again"),
             }
         }

@@ -22,9 +22,13 @@ use everlog_raft_store::Tables;
 
 use crate::{
     base::{clock::Clock, metrics::Metrics},
-    consensus::{peer::Peers, raft::Groups},
+    consensus::{
+        peer::Peers,
+        raft::{Group, Groups},
+    },
     shells::{
         apart::Register,
+        backup::Backups,
         deployments::Deployments,
         machine::{ClusterView, StateMachine},
         messages::{NodeMessage, NodeReply},
@@ -70,6 +74,7 @@ struct Inner {
     workers: WorkerRegistry,
     deployments: Deployments,
     register: Register,
+    backups: Backups,
     /// One change of the cluster at a time: each is decided on what the one before led to.
     cluster_changes: tokio::sync::Mutex<()>,
 }
@@ -103,6 +108,7 @@ impl Router {
                 workers,
                 deployments,
                 register,
+                backups: Backups::default(),
                 cluster_changes,
             }),
         }
@@ -157,6 +163,19 @@ impl Router {
 
     pub fn groups(&self) -> &Groups {
         &self.inner.groups
+    }
+
+    pub fn group(&self, shard: u16) -> Result<&Group, Reject> {
+        self.inner.groups.get(shard.into()).map_err(|error| Reject::Unavailable(error.to_string()))
+    }
+
+    /// The numbers of all shards.
+    pub fn shards(&self) -> std::ops::Range<u16> {
+        0..self.inner.groups.iter().count() as u16
+    }
+
+    pub fn backups(&self) -> &Backups {
+        &self.inner.backups
     }
 
     pub fn peers(&self) -> &Peers {
@@ -218,10 +237,12 @@ impl Router {
 
     pub async fn internal(&self, node: u64, request: &NodeMessage) -> Result<NodeReply, Reject> {
         let lost = |why: String| Reject::Unavailable(why);
+        let began = std::time::Instant::now();
         let answer = match request.is_brief() {
             true => self.inner.peers.internal_brief(node, request.encode()).await,
             false => Box::pin(self.inner.peers.internal(node, request.encode())).await,
         };
+        self.inner.work_metrics.message_sent(began.elapsed(), answer.is_err());
         let bytes = answer.map_err(|status| lost(status.to_string()))?;
         NodeReply::decode(&bytes).map_err(|error| lost(error.to_string()))
     }

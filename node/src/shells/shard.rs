@@ -12,7 +12,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use everlog_engine::{
@@ -32,9 +32,13 @@ use tokio::{
 pub use world::{LimitsOf, NodeWorld};
 
 use crate::{
-    base::{clock::Clock, metrics::Metrics},
-    consensus::raft::{Applied, Group, ProposeError},
-    shells::{messenger::Messenger, metrics::Ends, queue::QueuesHandle, router::Router},
+    base::{
+        clock::Clock,
+        metrics::Metrics,
+        traces::{Commit, ShardSpan},
+    },
+    consensus::raft::{Group, ProposeError},
+    shells::{messenger::Messenger, metrics::Tally, queue::QueuesHandle, router::Router},
 };
 
 /// Messages that may wait for one shard; more are refused.
@@ -51,6 +55,7 @@ enum Message {
         call: Call,
         request: SubjectRequest,
         reply: oneshot::Sender<Result<Reply, Reject>>,
+        span: Option<Box<ShardSpan>>,
     },
     Forget {
         call: Call,
@@ -73,6 +78,7 @@ enum Message {
 /// A cheap handle to a shard of this node.
 #[derive(Clone)]
 pub struct ShardHandle {
+    id: u16,
     inbox: mpsc::Sender<Message>,
     next_call: Arc<AtomicU64>,
 }
@@ -100,7 +106,8 @@ impl ShardHandle {
         let subject = request.subject();
         let (reply, answer) = oneshot::channel();
         let call = self.next_call.fetch_add(1, Ordering::Relaxed);
-        match self.inbox.try_send(Message::Request { call, request, reply }) {
+        match self.inbox.try_send(Message::Request { call, request, reply, span: ShardSpan::begin(self.id) })
+        {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => {
                 return Err(Reject::Overloaded("too many requests wait for this shard".into()));
@@ -173,11 +180,13 @@ pub struct Environment {
 /// Starts the shard's task.
 pub fn start(context: Environment) -> ShardHandle {
     let (sender, inbox) = mpsc::channel(INBOX_MAX);
-    let handle = ShardHandle { inbox: sender, next_call: Arc::new(AtomicU64::new(1)) };
+    let handle = ShardHandle { inbox: sender, id: context.id, next_call: Arc::new(AtomicU64::new(1)) };
     let shell = Shell {
         shard: Shard::new(context.slots.clone()),
         context,
         calls: BTreeMap::new(),
+        spans: BTreeMap::new(),
+        commit: None,
         proposals: FuturesOrdered::new(),
         reads: FuturesUnordered::new(),
         barriers: FuturesUnordered::new(),
@@ -193,7 +202,12 @@ struct Shell {
     shard: Shard,
     context: Environment,
     calls: BTreeMap<Call, oneshot::Sender<Result<Reply, Reject>>>,
-    proposals: FuturesOrdered<futures::future::BoxFuture<'static, (u64, Result<Applied, ProposeError>)>>,
+    /// Of the calls that are traced.
+    spans: BTreeMap<Call, Box<ShardSpan>>,
+    /// For them: the entry whose commit has caused this turn.
+    commit: Option<Commit>,
+    proposals:
+        FuturesOrdered<futures::future::BoxFuture<'static, (u64, Result<Option<Commit>, ProposeError>)>>,
     reads: FuturesUnordered<futures::future::BoxFuture<'static, (u64, bool)>>,
     /// Barriers behind a lost proposal: the term, and whether it is settled.
     barriers: FuturesUnordered<futures::future::BoxFuture<'static, (u64, bool)>>,
@@ -265,7 +279,7 @@ impl Shell {
             let none_apart = register.is_empty(self.context.id);
             for message in messages.drain(..) {
                 let input = match message {
-                    Message::Request { call, request, reply } => {
+                    Message::Request { call, request, reply, span } => {
                         let apart = match none_apart {
                             true => None,
                             false => register.get(self.context.id, &request.subject()),
@@ -275,10 +289,12 @@ impl Shell {
                             continue;
                         }
                         self.calls.insert(call, reply);
+                        self.spans.extend(span.map(|span| (call, span)));
                         Input::Request { call, request }
                     }
                     Message::Forget { call, subject } => {
                         self.calls.remove(&call);
+                        self.spans.remove(&call);
                         Input::Forget { call, subject }
                     }
                     Message::OfferRefused { run } => Input::OfferRefused { run },
@@ -318,14 +334,18 @@ impl Shell {
             Input::Follow
         };
         if known.is_me || self.shard.leads() {
+            self.context.router.work_metrics().leadership_changed(known.is_me);
             tracing::debug!(shard = self.context.id, term = known.term, leads = known.is_me, "leadership");
             self.input(input);
         }
     }
 
-    fn proposal_ended(&mut self, proposal: u64, outcome: Result<Applied, ProposeError>) {
+    fn proposal_ended(&mut self, proposal: u64, outcome: Result<Option<Commit>, ProposeError>) {
         match outcome {
-            Ok(_) => self.input(Input::Committed { proposal }),
+            Ok(commit) => {
+                self.commit = commit;
+                self.input(Input::Committed { proposal });
+            }
             Err(error) => {
                 tracing::debug!(shard = self.context.id, %error, "a proposal was lost");
                 self.input(Input::Lost { proposal });
@@ -366,6 +386,7 @@ impl Shell {
     }
 
     fn carry_out(&mut self) {
+        let commit = self.commit.take();
         while let Some(output) = self.shard.poll() {
             match output {
                 Output::Propose { proposal, term, entry, kinds } => {
@@ -376,6 +397,9 @@ impl Shell {
                     self.reads.push(Box::pin(async move { (read, group.read_index().await.is_ok()) }));
                 }
                 Output::Reply { call, reply } => {
+                    if let (Some(span), Some(commit)) = (self.spans.remove(&call), &commit) {
+                        span.waited_for(commit, self.context.router.me());
+                    }
                     if let Some(caller) = self.calls.remove(&call) {
                         // A caller who has gone away does not need the answer.
                         let _ = caller.send(reply);
@@ -400,13 +424,20 @@ impl Shell {
         }
         self.context.metrics.log_entries(1);
         entry.at = self.context.clock.time();
-        let (router, ends, began) = (self.context.router.clone(), Ends::of(&entry), Instant::now());
+        let (router, tally, began) = (self.context.router.clone(), Tally::of(&entry), Instant::now());
         let bytes = entry.encode().into();
         let payload = Payload { bytes, prepared: Some(Arc::new(entry)) };
+        let traced = (!self.spans.is_empty()).then(|| (self.context.group.clone(), SystemTime::now()));
         let outcome = self.context.group.propose(term, payload);
         self.proposals.push_back(Box::pin(async move {
-            let outcome = outcome.await;
-            router.work_metrics().proposed(began.elapsed(), outcome.is_ok().then_some(ends));
+            let outcome = match traced {
+                None => outcome.await.map(|_| None),
+                Some((group, proposed)) => {
+                    let (outcome, durable) = Box::pin(group.timed(outcome)).await;
+                    outcome.map(|applied| Some(Commit { index: applied.index, proposed, durable }))
+                }
+            };
+            router.work_metrics().proposed(began.elapsed(), outcome.is_ok().then_some(tally));
             (proposal, outcome)
         }));
     }

@@ -4,20 +4,63 @@
 //! seldom written would so keep the oldest segment for ever, and all that came after it. So when the log is
 //! several times larger than what is needed of it, the needed entries of the oldest segment are copied to
 //! the end.
+//!
+//! A quiet log that is larger than the tables goes as a whole: a member that is behind is cheaper to fill by a snapshot.
 
-use std::sync::atomic::Ordering;
+use std::{
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
 
 use super::Inner;
 use crate::{
     Error,
     group::LogStore,
     planted::{self, Bug},
+    wal::{SMALL_SEGMENT_BYTES, WalMetrics},
 };
 
 /// Segments are emptied by copying when the log is so many times larger than what is needed of it.
 const WASTE_FACTOR: u64 = 4;
 
+/// A log is quiet if it grows by less between two checkpoints.
+const QUIET_BYTES_MAX: u64 = 1 << 20;
+/// The size of a row in the durable table, roughly.
+const SETTLED_ROW_BYTES: u64 = 200;
+
+/// Watches how fast the log grows.
+pub(super) struct Quiet {
+    every: Duration,
+    looked: Instant,
+    written: u64,
+    should_shrink: bool,
+}
+
+impl Quiet {
+    pub(super) fn new(every: Duration) -> Quiet {
+        Quiet { every, looked: Instant::now(), written: 0, should_shrink: false }
+    }
+}
+
 impl Inner {
+    pub(super) fn shrink_if_quiet(&self, quiet: &mut Quiet) {
+        if quiet.looked.elapsed() >= quiet.every {
+            let written = WalMetrics::read(&self.wal.metrics().bytes);
+            let sorted: u64 = self.tables.sorted().iter().map(|table| table.bytes()).sum();
+            let tables = sorted
+                + self.settler.scrubber.last().1.rows * SETTLED_ROW_BYTES
+                + self.tables.overlay_bytes() as u64;
+            let is_large = self.wal.extent().bytes > tables.max(WASTE_FACTOR * SMALL_SEGMENT_BYTES);
+            let is_shrinking = self.wal.oldest_within_bounds().is_some();
+            quiet.should_shrink = written - quiet.written < QUIET_BYTES_MAX && is_large && !is_shrinking;
+            (quiet.looked, quiet.written) = (Instant::now(), written);
+        }
+        if quiet.should_shrink && self.wal.shrink() {
+            quiet.should_shrink = false;
+            self.purged.store(true, Ordering::Release);
+        }
+    }
+
     /// Removes segments, if entries were purged since the last time or somebody wants it.
     pub(super) fn tidy(&self, is_wanted: bool) {
         if is_wanted {

@@ -289,7 +289,7 @@ pub(crate) struct Checkpointer {
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) options: CheckpointOptions,
     /// Called behind each checkpoint, and from time to time: removes what is not needed any more.
-    pub(crate) tidy: Box<dyn Fn(bool) + Send>,
+    pub(crate) tidy: Box<dyn FnMut(bool) + Send>,
 }
 
 /// Whoever waits for a checkpoint hears of it when a thread dies of a panic.
@@ -313,7 +313,7 @@ impl Checkpointer {
         std::thread::Builder::new().name("checkpoint".to_owned()).spawn(move || self.run())
     }
 
-    fn run(self) {
+    fn run(mut self) {
         let checkpoints = &self.tables.shared.checkpoints;
         let _working = Working(checkpoints, "checkpointing");
         let mut last = Instant::now();

@@ -3,12 +3,14 @@
 //! A row that was changed or removed since is left out on the way, so one that lives shortly is written once or twice
 //! and never reaches the durable table. How often a row is written grows with the logarithm of the size; how many
 //! tables a reader must ask, too. This has a thread of its own, which gives way to the others.
+//!
+//! Removed rows give their room back only when their tombstones meet them. That does not wait for further writes.
 
 use std::{
     ops::Range,
     sync::{Arc, atomic::Ordering},
     thread::JoinHandle,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use super::{
@@ -31,6 +33,11 @@ const TIER_BYTES: u64 = 1 << 20;
 /// How much the other threads come first.
 const NICENESS: i32 = 5;
 
+/// Tables are wasteful if this part of their rows are tombstones: with the rows below these, half is garbage.
+const TOMBSTONES_PART: u64 = 4;
+/// A few tombstones may hide large rows. They wait for so many intervals between checkpoints.
+const RECLAIM_ANYWAY_INTERVALS: u32 = 15;
+
 pub(crate) struct Compactor {
     pub(crate) tables: Tables,
     pub(crate) shelf: Arc<Shelf>,
@@ -38,6 +45,8 @@ pub(crate) struct Compactor {
     pub(crate) options: CheckpointOptions,
     /// The oldest table is being moved, since before a start perhaps.
     pub(crate) is_settling: bool,
+    /// When all tables were last merged for the sake of room.
+    pub(crate) reclaimed: Instant,
 }
 
 /// What a step came to.
@@ -81,7 +90,11 @@ impl Compactor {
         let bytes: Vec<u64> = sorted.iter().map(|table| table.bytes()).collect();
         // Asking revokes idle pins, so it is asked only when they are in the way.
         let is_pinned = || self.tables.shared.checkpoints.pins.are_held();
-        let is_too_much = bytes.iter().sum::<u64>() > self.options.sorted_bytes_max;
+        let rested = self.reclaimed.elapsed();
+        let may_reclaim = rested >= self.options.every;
+        let has_base = self.tables.shared.is_base_used.load(Ordering::Acquire);
+        let frees_base = may_reclaim && has_base && sorted.get(..1).is_some_and(is_wasteful);
+        let is_too_much = frees_base || bytes.iter().sum::<u64>() > self.options.sorted_bytes_max;
         if let Some(oldest) = sorted.first().filter(|_| (self.is_settling || is_too_much) && !is_pinned()) {
             self.settle(oldest)?;
             return Ok(Step::Done);
@@ -89,6 +102,13 @@ impl Compactor {
         let due = due(&bytes, self.options.tables_merged).filter(|due| !self.is_settling || due.start > 0);
         if let Some(due) = due {
             self.merge(&sorted[due.clone()], due.start == 0)?;
+            return Ok(Step::Done);
+        }
+        let is_overdue = rested / RECLAIM_ANYWAY_INTERVALS >= self.options.every
+            && sorted.iter().skip(1).any(|table| table.tombstones() > 0);
+        if may_reclaim && !self.is_settling && sorted.len() > 1 && (is_overdue || is_wasteful(&sorted)) {
+            self.reclaimed = Instant::now();
+            self.merge(&sorted, true)?;
             return Ok(Step::Done);
         }
         self.settler.scrubber.step(self.tables.base())?;
@@ -141,6 +161,12 @@ impl Compactor {
         old.iter().for_each(|table| self.shelf.remove(table));
         Ok(())
     }
+}
+
+fn is_wasteful(tables: &[Arc<SsTable>]) -> bool {
+    let sum = |of: fn(&SsTable) -> u64| tables.iter().map(|table| of(table)).sum::<u64>();
+    TOMBSTONES_PART * sum(SsTable::tombstones) > sum(SsTable::rows)
+        || tables.iter().any(|table| !table.about().cleared.is_empty())
 }
 
 /// The same keys, each in one range only: two snapshots of a group clear its rows twice, and they count once.

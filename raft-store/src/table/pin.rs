@@ -86,9 +86,9 @@ pub struct View {
 }
 
 impl View {
-    /// The index up to which the rows of a group reflect its log.
+    /// The index up to which the rows of a group reflect its log, if it has them.
     pub fn applied(&self, group: u64) -> Option<u64> {
-        self.marks.get(&group).and_then(Mark::index)
+        self.marks.get(&group).filter(|mark| !mark.is_hollow).and_then(Mark::index)
     }
 
     /// Gives all rows of a range to `row`, in order.

@@ -71,6 +71,7 @@ struct Directory {
     first: u64,
     last: u64,
     rows: u64,
+    tombstones: u64,
     cleared: Vec<(Vec<u8>, Vec<u8>)>,
     marks: Vec<(u64, Vec<u8>)>,
     index: Index,
@@ -120,6 +121,7 @@ pub(crate) struct SsTable {
     file: Arc<dyn DiskFile>,
     about: About,
     rows: u64,
+    tombstones: u64,
     bytes: u64,
     index: Index,
     filters: Vec<(u32, Filter)>,
@@ -158,7 +160,17 @@ impl SsTable {
             marks: marks.collect::<Result<Marks, Error>>()?,
         };
         let (rows, index, filters) = (directory.rows, directory.index, directory.filters);
-        Ok(SsTable { id: TableId::new(), name, file, about, rows, bytes, index, filters })
+        Ok(SsTable {
+            id: TableId::new(),
+            name,
+            file,
+            about,
+            rows,
+            tombstones: directory.tombstones,
+            bytes,
+            index,
+            filters,
+        })
     }
 
     pub(crate) fn about(&self) -> &About {
@@ -177,6 +189,11 @@ impl SsTable {
     /// Removed ones included.
     pub(crate) fn rows(&self) -> u64 {
         self.rows
+    }
+
+    /// Rows that say that an older one was removed.
+    pub(super) fn tombstones(&self) -> u64 {
+        self.tombstones
     }
 
     pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Write>, Error> {
@@ -312,6 +329,7 @@ pub(crate) struct Writer {
     hashes: Hashes,
     filter_from: usize,
     rows: u64,
+    tombstones: u64,
     index: Index,
     filters: Vec<(u32, Filter)>,
 }
@@ -330,6 +348,7 @@ impl Writer {
             hashes: Hashes::default(),
             filter_from: 0,
             rows: 0,
+            tombstones: 0,
             index,
             filters: Vec::new(),
         }
@@ -353,6 +372,7 @@ impl Writer {
         self.block.extend_from_slice(value.unwrap_or_default());
         self.hashes.add(key);
         self.rows += 1;
+        self.tombstones += u64::from(value.is_none());
         last_key.clear();
         last_key.extend_from_slice(key);
         if self.block.len() >= BLOCK_BYTES { self.end_block() } else { Ok(()) }
@@ -405,7 +425,8 @@ impl Writer {
         self.write_piece()?;
         let (rows, index, filters) = (self.rows, self.index, self.filters);
         let (id, name, file) = (TableId::new(), self.name, self.file);
-        let mut table = SsTable { id, name, file, about, rows, bytes: 0, index, filters };
+        let mut table =
+            SsTable { id, name, file, about, rows, tombstones: self.tombstones, bytes: 0, index, filters };
         table.write_directory()?;
         Ok(table)
     }
@@ -426,6 +447,7 @@ impl SsTable {
             first: self.about.first,
             last: self.about.last,
             rows: self.rows,
+            tombstones: self.tombstones,
             cleared: cleared.collect(),
             marks: marks.collect::<Result<_, Error>>()?,
             index: std::mem::take(&mut self.index),

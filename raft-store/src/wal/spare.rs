@@ -11,11 +11,12 @@ use std::{
     time::Duration,
 };
 
-use super::segment::{self, Segment};
+use super::{
+    SMALL_SEGMENT_BYTES,
+    segment::{self, Segment},
+};
 use crate::disk::{self, Disk};
 
-/// The first segment is small: a node starts often, and soon.
-const FIRST_SEGMENT_BYTES_MAX: u64 = 4 << 20;
 /// How often a full disk is tried again.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
@@ -28,6 +29,8 @@ struct State {
     ready: Option<Segment>,
     next: u64,
     is_wanted: bool,
+    /// The number of a segment that is to be small.
+    small: u64,
     /// Why no segment can be made for the time being.
     short: Option<String>,
     /// Why none will ever be made again.
@@ -65,7 +68,8 @@ impl Spares {
     pub(crate) fn new(ready: Option<Segment>, next: u64) -> Spares {
         let (short, failed, is_wanted) = (None, None, false);
         let (is_patient, maker_died, is_closing) = (true, false, false);
-        let state = State { ready, next, is_wanted, short, failed, maker_died, is_patient, is_closing };
+        let state =
+            State { ready, next, is_wanted, small: 1, short, failed, maker_died, is_patient, is_closing };
         Spares { state: Mutex::new(state), changed: Condvar::new() }
     }
 
@@ -84,6 +88,16 @@ impl Spares {
             state.is_wanted = true;
             self.changed.notify_all();
         }
+    }
+
+    /// The same, but a small one will do. Returns the number of the spare if it is there.
+    pub(crate) fn want_small(&self) -> Option<u64> {
+        let mut state = self.lock();
+        if state.ready.is_none() {
+            (state.small, state.is_wanted) = (state.next, true);
+            self.changed.notify_all();
+        }
+        state.ready.as_ref().map(|ready| ready.number)
     }
 
     /// Waits for the spare: for as long as the disk is full, if it must be.
@@ -168,9 +182,9 @@ fn make_next(spares: &Spares, disk: &dyn Disk, segment_bytes: u64) -> bool {
     if state.is_closing {
         return false;
     }
-    let number = state.next;
+    let (number, small) = (state.next, state.small);
     drop(state);
-    let bytes = if number == 1 { segment_bytes.min(FIRST_SEGMENT_BYTES_MAX) } else { segment_bytes };
+    let bytes = if number == small { segment_bytes.min(SMALL_SEGMENT_BYTES) } else { segment_bytes };
     let made = segment::create(disk, number, bytes);
     let mut state = spares.lock();
     match made {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    Shared,
+    SMALL_SEGMENT_BYTES, Shared,
     queue::{Refusal, Waiting},
     record::{self, Head, Kind, NO_GROUP},
     segment::{self, Place, Segment},
@@ -78,7 +78,7 @@ impl Writer {
                 waiting.fail(&why);
                 continue;
             }
-            if waiting.records.is_empty() {
+            if waiting.records.is_empty() && !self.is_to_shrink() {
                 // Somebody only asked to be told; what was there before is durable.
                 tell(&mut waiting, 0, 0);
                 continue;
@@ -100,10 +100,15 @@ impl Writer {
         }
     }
 
+    fn is_to_shrink(&self) -> bool {
+        let shrunk_to = self.shared.shrunk_to.load(Ordering::Acquire);
+        self.current.as_ref().is_some_and(|(segment, _)| segment.number < shrunk_to)
+    }
+
     /// Writes everything that waited, syncs once, and says where it is.
     fn write(&mut self, waiting: &mut Waiting) -> io::Result<(u64, u64)> {
         let bytes = waiting.records.len() as u64;
-        let fits = |(segment, at): &(Arc<Segment>, u64)| at + bytes <= segment.bytes;
+        let fits = |(segment, at): &(Arc<Segment>, u64)| at + bytes <= segment.bytes && !self.is_to_shrink();
         let (segment, batch, base) = match self.current.clone().filter(fits) {
             Some((segment, at)) => (segment, at, at),
             None => self.roll(bytes)?,
@@ -154,6 +159,10 @@ impl Writer {
     /// records behind it are one write: they are synced together.
     fn roll(&mut self, bytes: u64) -> io::Result<(Arc<Segment>, u64, u64)> {
         let mut segment = self.shared.spares.take()?;
+        if self.is_to_shrink() && segment.bytes > SMALL_SEGMENT_BYTES {
+            segment.file.set_bytes(SMALL_SEGMENT_BYTES)?;
+            segment.bytes = SMALL_SEGMENT_BYTES;
+        }
         let batch = segment::HEADER_BYTES;
         let beginning = self.beginning(batch);
         let base = batch + beginning.len() as u64;

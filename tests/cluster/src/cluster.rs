@@ -207,7 +207,7 @@ impl Cluster {
     pub async fn busiest_leader(&self) -> Result<(usize, usize)> {
         let leaders = self.leaders().await;
         let count = |id: usize| leaders.values().filter(|leader| **leader == id).count();
-        let busiest = (1..=NODES).max_by_key(|id| count(*id)).context("there are no nodes")?;
+        let busiest = (1..=self.nodes.len()).max_by_key(|id| count(*id)).context("there are no nodes")?;
         ensure!(count(busiest) > 0, "no node says that it leads anything");
         Ok((busiest, count(busiest)))
     }

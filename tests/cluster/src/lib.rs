@@ -21,3 +21,4 @@ pub mod program;
 pub mod record;
 pub mod scenario;
 pub mod unique;
+pub mod wait;

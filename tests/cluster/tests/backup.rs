@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    path::Path,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -15,7 +14,7 @@ use everlog_cluster_tests::{
     api::Api,
     cluster::{
         Cluster,
-        admin::{self, everlog, refused},
+        admin::{self, back_up, everlog, grow, refused, restore},
     },
     mix::{Mix, SETTINGS, client::Client, verdict::list},
 };
@@ -35,45 +34,12 @@ async fn chain(api: Api, number: usize, acknowledged: Arc<AtomicUsize>) -> Resul
     }
 }
 
-/// All nodes lose their disks, and the first one starts from the backup, with another number of shards.
-async fn restore(cluster: &mut Cluster, backup: &Path) -> Result<()> {
-    for node in cluster.nodes.iter_mut().filter(|node| !node.has_left) {
-        node.kill();
-        fs::remove_dir_all(node.data_dir())?;
-        node.has_left = node.id > 1;
-    }
-    let alone = ["--set=peers=[]", "--set=bootstrap_expect=0", "--set=raft.shards=5"];
-    let (backup, config) = (backup.to_string_lossy(), config(cluster));
-    let command = [&["restore", &backup, &config][..], &alone].concat();
-    everlog(&command).await?;
-    refused(everlog(&command).await, "is not empty")?;
-    cluster.node(1).arguments = alone.map(str::to_owned).into();
-    cluster.node(1).start()?;
-    cluster.wait_ready().await
-}
-
-fn config(cluster: &mut Cluster) -> String {
-    format!("--config={}", cluster.node(1).config_file().display())
-}
-
-async fn grow(cluster: &mut Cluster) -> Result<()> {
-    for id in [2, 3] {
-        cluster.let_join(id);
-        cluster.node(id).has_left = false;
-        cluster.node(id).start()?;
-    }
-    admin::wait_voters(cluster).await?;
-    cluster.wait_ready().await
-}
-
-async fn back_up(cluster: &mut Cluster, through: usize, folder: &Path) -> Result<()> {
-    let peer = &cluster.node(through).addresses.peer;
-    everlog(&["backup", "create", &folder.to_string_lossy(), "--peer", peer]).await.map(drop)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+    let mut cluster = Cluster::start_with(&["raft.shards=8"]).await?;
+    // No node has all shards.
+    admin::add(&mut cluster, "four")?;
+    admin::wait_voters(&cluster).await?;
     let acknowledged: [Arc<AtomicUsize>; CHAINS] = Default::default();
     let mut chains = JoinSet::new();
     for (number, acknowledged) in acknowledged.iter().enumerate() {
@@ -83,15 +49,16 @@ async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
     for through in 1..=BACKUPS {
         sleep(A_WHILE).await;
         let before = acknowledged.each_ref().map(|count| count.load(Ordering::SeqCst));
-        let folder = cluster.node(through).folder.join("backups");
-        back_up(&mut cluster, through, &folder).await?;
-        backups.push((folder, before));
+        let folder = cluster.node(1).folder.join("backups");
+        let said = back_up(&cluster, through, &folder).await?;
+        ensure!(said.contains("further entries") == (through > 1), "{said}");
+        backups.push((folder.join(said.split(' ').next().unwrap_or_default()), before));
     }
     ensure!(chains.try_join_next().is_none(), "a client has given up");
     chains.shutdown().await;
     ensure!(acknowledged.iter().all(|count| count.load(Ordering::SeqCst) > 0), "an idle test");
-    for (folder, before) in backups {
-        restore(&mut cluster, &folder).await?;
+    for (file, before) in backups.clone() {
+        restore(&mut cluster, &file).await?;
         for (number, before) in before.into_iter().enumerate() {
             let found = list(&cluster.api()?, &format!("chain-{number}-")).await?;
             ensure!(found.len() >= before, "{} of {before} acknowledged starts are there", found.len());
@@ -99,6 +66,8 @@ async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
             ensure!(gap.is_none(), "chain {number} lacks {gap:?}, and has later workflows");
         }
     }
+    fs::remove_file(&backups[1].0)?;
+    refused(everlog(&["backup", "verify", &backups[2].0.to_string_lossy()]).await, "builds on")?;
     cluster.passed()
 }
 
@@ -106,12 +75,15 @@ async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
 async fn all_features_go_on_from_a_backup() -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     let mix = Mix::start(&cluster.api()?);
-    sleep(4 * A_WHILE).await;
+    let folder = cluster.node(1).folder.join("backups");
+    sleep(2 * A_WHILE).await;
+    back_up(&cluster, 3, &folder).await?;
+    sleep(std::env::var("EVERLOG_BACKUP_SECONDS").map_or(Ok(2), |it| it.parse())? * A_WHILE).await;
     mix.conclude_after(async {
-        let folder = cluster.node(1).folder.join("backups");
-        back_up(&mut cluster, 2, &folder).await?;
+        println!("{}", back_up(&cluster, 2, &folder).await?);
         restore(&mut cluster, &folder).await?;
-        grow(&mut cluster).await
+        let more = [2, 3, cluster.add_machine(&SETTINGS)?, cluster.add_machine(&SETTINGS)?];
+        grow(&mut cluster, &more).await
     })
     .await?;
     admin::compare_replicas(&cluster).await?;
@@ -127,7 +99,7 @@ async fn a_survivor_goes_on_without_the_majority() -> Result<()> {
     for number in 0..50 {
         client.start("waits", &format!("kept-{number}"), "").await?;
     }
-    let config = config(&mut cluster);
+    let config = format!("--config={}", cluster.node(1).config_file().display());
     let recover = ["cluster", "recover", &config, "--confirm"];
     refused(everlog(&recover).await, "in use")?;
     cluster.node(1).kill();
@@ -141,7 +113,7 @@ async fn a_survivor_goes_on_without_the_majority() -> Result<()> {
     }
     cluster.node(1).start()?;
     cluster.wait_ready().await?;
-    grow(&mut cluster).await?;
+    grow(&mut cluster, &[2, 3]).await?;
     ensure!(list(&cluster.api()?, "kept-").await?.len() == 50, "acknowledged starts are missing");
     admin::compare_replicas(&cluster).await?;
     cluster.passed()
@@ -150,15 +122,21 @@ async fn a_survivor_goes_on_without_the_majority() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scheduled_backups_replace_older_ones() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let setting = format!("backup.folder='{}'", folder.path().display());
-    let cluster =
-        Cluster::start_with(&["raft.shards=2", &setting, "backup.every_seconds=1", "backup.keep=2"]).await?;
+    let setting = format!("backup.target='{}'", folder.path().display());
+    let cluster = Cluster::start_with(&[
+        "raft.shards=2",
+        &setting,
+        "backup.every_seconds=1",
+        "backup.keep=2",
+        "backup.increments_max=1",
+    ])
+    .await?;
     let (began, mut seen) = (Instant::now(), std::collections::BTreeSet::new());
     loop {
         let files = fs::read_dir(folder.path())?.flatten().map(|file| file.path());
         let whole: Vec<_> = files.filter(|file| file.extension().is_some_and(|it| it == "backup")).collect();
         seen.extend(whole.clone());
-        if seen.len() >= 4 && whole.len() == 2 && seen.iter().rev().take(2).all(|new| whole.contains(new)) {
+        if seen.len() >= 5 && whole.len() == 2 && seen.iter().rev().take(2).all(|new| whole.contains(new)) {
             break;
         }
         ensure!(

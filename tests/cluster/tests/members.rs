@@ -7,7 +7,7 @@ use everlog_cluster_tests::{
     api::Api,
     cluster::{
         Cluster,
-        admin::{self, refused, wait_voters},
+        admin::{self, add, refused, remove, wait_voters},
     },
     scenario::Load,
 };
@@ -16,19 +16,6 @@ use everlog_cluster_tests::{
 const SETTINGS: [&str; 3] = ["raft.shards=4", "raft.snapshot_entries=200", "raft.snapshot_keep_entries=50"];
 const A_WHILE: Duration = Duration::from_secs(2);
 const END_LIMIT: Duration = Duration::from_secs(60);
-
-async fn remove(cluster: &mut Cluster, id: usize, name: &str) -> Result<()> {
-    admin::run(cluster, &["remove", name]).await?;
-    cluster.node(id).wait_ended(END_LIMIT)?;
-    cluster.node(id).has_left = true;
-    Ok(())
-}
-
-fn add(cluster: &mut Cluster, name: &str) -> Result<usize> {
-    let id = cluster.add_machine(&[&format!("name='{name}'")])?;
-    cluster.node(id).start()?;
-    Ok(id)
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_become_five_and_three_again() -> Result<()> {

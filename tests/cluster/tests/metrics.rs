@@ -32,7 +32,7 @@ async fn wait_total(cluster: &Cluster, figure: &str, label: &str, expected: u64)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn figures_count_everything_once() -> Result<()> {
     let backups = tempfile::tempdir()?;
-    let backups = format!("backup.folder='{}'", backups.path().display());
+    let backups = format!("backup.target='{}'", backups.path().display());
     // Leaders stay: an end that is committed across an election is not counted.
     let cluster = Cluster::start_with(&[
         "raft.shards=2",
@@ -50,7 +50,7 @@ async fn figures_count_everything_once() -> Result<()> {
     let calls = cluster.total("service_requests", "StartWorkflowExecution").await?;
     let repeated = api.errors().values().sum::<usize>() as u64;
     ensure!((WORKFLOWS..=WORKFLOWS + repeated).contains(&calls), "{calls} starts are counted");
-    for figure in ["approximate_backlog_count", "everlog_backlog_without_workers"] {
+    for figure in ["approximate_backlog_count", "everlog_backlog_without_workers", "everlog_open_workflows"] {
         wait_total(&cluster, figure, "default", WORKFLOWS).await?;
     }
 

@@ -79,6 +79,8 @@ pub struct Limits {
     pub retention: Duration,
     /// Whether it goes then. While the time is in doubt, it is kept for longer.
     pub deletes_closed: bool,
+    /// The cluster's feature level. A decision may yield no fact that came with a later one.
+    pub feature_level: u32,
     /// `system.enableEagerWorkflowStart`
     pub eager_workflow_start: bool,
     /// `system.enableActivityEagerExecution`
@@ -148,6 +150,7 @@ impl Default for Limits {
             search_attributes_bytes_max: 40 * KIB,
             retention: Duration::from_secs(24 * 60 * 60),
             deletes_closed: true,
+            feature_level: 1,
             eager_workflow_start: true,
             eager_activities: true,
             updates_in_flight_max: 10,

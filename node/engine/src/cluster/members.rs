@@ -1,14 +1,14 @@
 //! The nodes of the cluster and how they come and go.
 //!
-//! This is the list that every Raft group follows. A node joins as a learner, and is a voter once it votes in all
-//! groups. It is leaving until no group has it any more. Its id is never used again: a node that lost its disk must not
+//! The placement of shards follows this list. A node joins as a learner, and is a voter once it votes in all of its
+//! shards. It is leaving until no group has it any more. Its id is never used again: a node that lost its disk must not
 //! vote as if it still knew what it once promised.
 //!
 //! `live` are the nodes that answered when the request was made.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, FEATURE_LEVEL, Fact, MEMBERS_MAX, Reply, VOTERS_MAX};
+use super::{Cluster, FEATURE_LEVEL, Fact, MEMBERS_MAX, NODES_MAX, Reply, ShardPlacement};
 use crate::base::{reject::Reject, stamp::Stamp, time::Time};
 
 pub type NodeId = u64;
@@ -22,6 +22,8 @@ pub struct NodeInfo {
     pub id: NodeId,
     /// The operator's name for it. A node that joins under this name takes its place.
     pub name: String,
+    /// Nodes of one zone may fail together. Empty means a zone of its own.
+    pub zone: String,
     /// Where other nodes reach it.
     pub peer_address: String,
     /// Where clients and workers reach it.
@@ -80,8 +82,10 @@ pub fn refound(cluster: &Cluster, node: NodeInfo, shards: u16, now: Time) -> Vec
     let founded =
         Fact::Founded { cluster_id: cluster.id.clone(), feature_level: cluster.feature_level, shards };
     let removed = cluster.active_members().map(|member| in_state(member, MemberState::Removed));
+    let voters = vec![[node.id].into(); shards.into()];
+    let placed = Fact::Placed(ShardPlacement { voters, replicas: cluster.placement.replicas });
     let first = Fact::Member(Member { info: node, state: MemberState::Voter, joined: now });
-    removed.chain([founded, first]).collect()
+    removed.chain([founded, first, placed]).collect()
 }
 
 pub(super) fn enroll(cluster: &Cluster, voters: &[NodeInfo], stamp: &Stamp) -> Decided {
@@ -112,8 +116,8 @@ pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], stamp: &
             other.info.id
         )));
     }
-    if others.len() >= VOTERS_MAX {
-        return Err(refuse(format!("the cluster has {VOTERS_MAX} nodes, which is the limit")));
+    if others.len() >= NODES_MAX {
+        return Err(refuse(format!("the cluster has {NODES_MAX} nodes, which is the limit")));
     }
     let mut facts = Vec::new();
     for old in replaced {
@@ -204,9 +208,11 @@ pub(super) fn raise_feature_level(cluster: &Cluster, level: u32) -> Decided {
 
 fn check(cluster: &Cluster, node: &NodeInfo) -> Result<(), Reject> {
     let is_fit = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
-    if ![&node.name, &node.peer_address, &node.public_address].into_iter().all(is_fit) {
+    if ![&node.name, &node.peer_address, &node.public_address].into_iter().all(is_fit)
+        || node.zone.len() > TEXT_BYTES_MAX
+    {
         return Err(Reject::InvalidArgument(format!(
-            "a node's name and addresses have 1 to {TEXT_BYTES_MAX} bytes"
+            "a node's name, zone and addresses have 1 to {TEXT_BYTES_MAX} bytes"
         )));
     }
     if node.feature_level < cluster.feature_level {

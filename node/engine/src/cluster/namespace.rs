@@ -49,8 +49,6 @@ pub struct Namespace {
     pub bad_binaries: BTreeMap<String, BadBinary>,
     /// The custom search attributes, by the name that users know.
     pub search_attributes: BTreeMap<String, SearchAttribute>,
-    /// Settings that differ from the cluster's.
-    pub settings: BTreeMap<String, String>,
     pub created: Time,
 }
 
@@ -81,7 +79,6 @@ impl Namespace {
             retention: SYSTEM_RETENTION,
             bad_binaries: BTreeMap::new(),
             search_attributes: BTreeMap::new(),
-            settings: BTreeMap::new(),
             created,
         }
     }
@@ -119,7 +116,6 @@ pub(super) fn register(
         retention,
         bad_binaries: BTreeMap::new(),
         search_attributes: BTreeMap::new(),
-        settings: BTreeMap::new(),
         created: stamp.now,
     };
     check_size(&namespace)?;

@@ -5,7 +5,7 @@ use std::{borrow::Cow, ops::Range};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Cluster, Endpoint, Fact, Member, Namespace, SlotMap, TaskQueueId, TaskQueueSettings,
+    Cluster, Endpoint, Fact, Member, Namespace, ShardPlacement, SlotMap, TaskQueueId, TaskQueueSettings,
     batches::{self, Batch},
     evolve,
 };
@@ -30,7 +30,7 @@ enum Name {
     Member(u64),
     Namespace(String),
     Purge(String),
-    Setting(String),
+    Placement,
     TaskQueue(TaskQueueId),
     Batch(String, String),
     Endpoint(String),
@@ -43,7 +43,7 @@ enum Object<'a> {
     Member(Cow<'a, Member>),
     Namespace(Cow<'a, Namespace>),
     Purge(Cow<'a, str>, Time),
-    Setting(Cow<'a, str>, Cow<'a, str>),
+    Placement(Cow<'a, ShardPlacement>),
     TaskQueue(Cow<'a, TaskQueueSettings>),
     Batch(Cow<'a, Batch>),
     Endpoint(Cow<'a, Endpoint>),
@@ -64,7 +64,7 @@ pub fn apply(cluster: &mut Cluster, fact: &Fact) -> Vec<Written> {
 
 fn changed(cluster: &Cluster, fact: &Fact) -> Vec<Name> {
     match fact {
-        Fact::Founded { .. } | Fact::SlotsAssigned { .. } | Fact::FeatureLevelRaised { .. } => Vec::new(),
+        Fact::Founded { .. } | Fact::FeatureLevelRaised { .. } => Vec::new(),
         Fact::Member(member) => vec![Name::Member(member.info.id)],
         Fact::Namespace(namespace) => vec![Name::Namespace(namespace.id.clone())],
         Fact::NamespacePurged { id } => {
@@ -73,7 +73,7 @@ fn changed(cluster: &Cluster, fact: &Fact) -> Vec<Name> {
             queues.chain([Name::Namespace(id.clone()), Name::Purge(id.clone())]).collect()
         }
         Fact::NamespacePurgeDue { id, .. } => vec![Name::Purge(id.clone())],
-        Fact::Setting { key, .. } => vec![Name::Setting(key.clone())],
+        Fact::Placed(_) => vec![Name::Placement],
         Fact::TaskQueue(settings) => vec![Name::TaskQueue(settings.id())],
         Fact::Batch(batch) => vec![Name::Batch(batch.namespace_id.clone(), batch.job_id.clone())],
         Fact::BatchMoved(moved) => vec![Name::Batch(moved.namespace_id.clone(), moved.job_id.clone())],
@@ -92,7 +92,7 @@ impl Name {
             Name::Member(id) => return [START, b"m", &id.to_be_bytes()].concat(),
             Name::Namespace(id) => (b'n', &[id]),
             Name::Purge(id) => (b'p', &[id]),
-            Name::Setting(key) => (b's', &[key]),
+            Name::Placement => (b's', &[]),
             Name::TaskQueue((namespace_id, name, kind)) => {
                 let mut key = [START, b"q", &kind.to_be_bytes()].concat();
                 push_text(&mut key, namespace_id);
@@ -126,10 +126,7 @@ impl Cluster {
             Name::Member(id) => Object::Member(Cow::Borrowed(self.members.get(id)?)),
             Name::Namespace(id) => Object::Namespace(Cow::Borrowed(self.namespaces.get(id)?)),
             Name::Purge(id) => self.purges.get_key_value(id).map(|(id, at)| Object::Purge(id.into(), *at))?,
-            Name::Setting(key) => {
-                let (key, value) = self.settings.get_key_value(key)?;
-                Object::Setting(key.into(), value.into())
-            }
+            Name::Placement => Object::Placement(Cow::Borrowed(&self.placement)),
             Name::TaskQueue(id) => Object::TaskQueue(Cow::Borrowed(self.task_queues.get(id)?)),
             Name::Batch(namespace_id, job_id) => {
                 Object::Batch(Cow::Borrowed(batches::find(self, namespace_id, job_id).ok()?))
@@ -158,9 +155,7 @@ impl Cluster {
                 Object::Purge(id, at) => {
                     cluster.purges.insert(id.into_owned(), at);
                 }
-                Object::Setting(key, value) => {
-                    cluster.settings.insert(key.into_owned(), value.into_owned());
-                }
+                Object::Placement(placement) => cluster.placement = placement.into_owned(),
                 Object::TaskQueue(settings) => cluster.put_task_queue(settings.into_owned()),
                 Object::Batch(batch) => batches::put(&mut cluster, batch.into_owned()),
                 Object::Endpoint(endpoint) => cluster.put_endpoint(endpoint.into_owned()),
@@ -174,8 +169,8 @@ impl Cluster {
         let namespaces = self.namespaces.values().map(|namespace| codec::size(&**namespace));
         let queues = self.task_queues.values().map(|settings| codec::size(&**settings));
         let endpoints = self.endpoints.values().map(|endpoint| codec::size(&**endpoint));
-        let settings = codec::size(&self.settings);
-        namespaces.chain(queues).chain(endpoints).sum::<usize>() + settings
+
+        namespaces.chain(queues).chain(endpoints).sum()
     }
 }
 
@@ -185,7 +180,7 @@ pub(super) fn whole(cluster: &Cluster) -> std::collections::BTreeMap<Vec<u8>, Ve
     let names = cluster.members.keys().map(|id| Name::Member(*id));
     let names = names.chain(cluster.namespaces.keys().cloned().map(Name::Namespace));
     let names = names.chain(cluster.purges.keys().cloned().map(Name::Purge));
-    let names = names.chain(cluster.settings.keys().cloned().map(Name::Setting));
+    let names = names.chain([Name::Placement]);
     let names = names.chain(cluster.task_queues.keys().cloned().map(Name::TaskQueue));
     let names = names.chain(cluster.batches.keys().cloned().map(|(of, job)| Name::Batch(of, job)));
     let names = names.chain(cluster.endpoints.keys().cloned().map(Name::Endpoint)).chain([Name::Head]);

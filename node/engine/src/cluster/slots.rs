@@ -2,11 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fact, Reply};
-use crate::base::{
-    key::{SLOTS, SLOTS_PER_BLOCK},
-    reject::Reject,
-};
+use crate::base::key::{SLOTS, SLOTS_PER_BLOCK};
 
 /// Each shard is a Raft group with its own heartbeats: more of them than this cost more than they bring.
 pub const SHARDS_MAX: u16 = 64;
@@ -53,31 +49,6 @@ impl SlotMap {
         shards.dedup();
         shards
     }
-
-    pub(super) fn assign(&mut self, first: u16, last: u16, shard: u16) {
-        let after = last + 1;
-        let follows = if after < SLOTS { self.shard_of(after) } else { None };
-        self.ranges.retain(|range| range.first < first || range.first > after);
-        self.ranges.push(Range { first, shard });
-        self.ranges.extend(follows.map(|shard| Range { first: after, shard }));
-        self.ranges.sort_unstable_by_key(|range| range.first);
-        self.ranges.dedup_by_key(|range| range.shard);
-    }
-}
-
-pub(super) fn assign(first: u16, last: u16, shard: u16) -> Result<(Vec<Fact>, Reply), Reject> {
-    if first > last || last >= SLOTS {
-        return Err(Reject::InvalidArgument(format!("slots {first} to {last} are no range below {SLOTS}")));
-    }
-    if !first.is_multiple_of(SLOTS_PER_BLOCK) || !(last + 1).is_multiple_of(SLOTS_PER_BLOCK) {
-        return Err(Reject::InvalidArgument(format!(
-            "slots {first} to {last} are no whole blocks of {SLOTS_PER_BLOCK}"
-        )));
-    }
-    if shard >= SHARDS_MAX {
-        return Err(Reject::InvalidArgument(format!("shard {shard} is not below {SHARDS_MAX}")));
-    }
-    Ok((vec![Fact::SlotsAssigned { first, last, shard }], Reply::Done))
 }
 
 #[cfg(test)]
@@ -102,23 +73,6 @@ mod tests {
             for shard in 0..shards {
                 assert!(map.slots_of(shard).all(|slot| map.shard_of(slot) == Some(shard)));
             }
-        }
-    }
-
-    #[test]
-    fn assigned_ranges_agree_with_a_plain_array() {
-        let limits = crate::base::limits::Limits::default();
-        let stamp = crate::base::stamp::Stamp::new(crate::base::time::Time(0), 7, &limits);
-        let mut map = SlotMap::even(4);
-        let mut plain: Vec<u16> = (0..SLOTS).map(|slot| map.shard_of(slot).unwrap()).collect();
-        for _ in 0..300 {
-            let (a, b) = (stamp.chance() as u16 % SLOTS, stamp.chance() as u16 % SLOTS);
-            let (first, last, shard) = (a.min(b), a.max(b), stamp.chance() as u16 % 8);
-            map.assign(first, last, shard);
-            plain[first as usize..=last as usize].fill(shard);
-            let found: Vec<u16> = (0..SLOTS).map(|slot| map.shard_of(slot).unwrap()).collect();
-            assert_eq!(found, plain);
-            assert!(map.ranges.windows(2).all(|pair| pair[0].shard != pair[1].shard), "ranges are merged");
         }
     }
 

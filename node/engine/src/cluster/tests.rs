@@ -16,6 +16,7 @@ use everlog_proto::api::{
 use expect_test::{Expect, expect};
 
 use super::*;
+use crate::base::limits::Limits;
 
 /// Asks one after the other, and checks after each that a stored cluster and a stored entry read back.
 fn check(mut cluster: Cluster, requests: Vec<Request>, expected: Expect) -> Cluster {
@@ -77,7 +78,7 @@ fn folded(fact: &Fact) -> String {
     match fact {
         Fact::Batch(batch) => format!("batch {} {:?}, of {:?}", batch.job_id, batch.kind(), batch.total),
         Fact::Namespace(n) => format!(
-            "namespace {:.20} {:?} {} {:?} {:?} {:?} keep {:?}, bad {:?}, attributes {}, settings {:?}",
+            "namespace {:.20} {:?} {} {:?} {:?} {:?} keep {:?}, bad {:?}, attributes {}",
             n.name,
             NamespaceState::try_from(n.state).unwrap(),
             n.id,
@@ -87,8 +88,8 @@ fn folded(fact: &Fact) -> String {
             n.retention,
             n.bad_binaries.keys().collect::<Vec<_>>(),
             fields(n),
-            n.settings,
         ),
+        Fact::Placed(it) => format!("{} replicas on {:?}", it.replicas, it.voters),
         Fact::Member(member) => format!("node {} at {:?}", member.info.id, member.state),
         other => format!("{other:?}"),
     }
@@ -104,6 +105,7 @@ fn node(id: NodeId) -> NodeInfo {
     NodeInfo {
         id,
         name: format!("n{id}"),
+        zone: String::new(),
         peer_address: format!("10.0.0.{id}:7234"),
         public_address: format!("10.0.0.{id}:7233"),
         feature_level: FEATURE_LEVEL,
@@ -153,14 +155,6 @@ fn add(attributes: &[(&str, i32)]) -> Request {
 fn remove(attributes: &[&str]) -> Request {
     let attributes = attributes.iter().map(|name| (*name).to_owned()).collect();
     Request::RemoveSearchAttributes { namespace: "orders".to_owned(), attributes }
-}
-
-fn set(namespace: Option<&str>, key: &str, value: Option<&str>) -> Request {
-    Request::Set {
-        namespace: namespace.map(str::to_owned),
-        key: key.to_owned(),
-        value: value.map(str::to_owned),
-    }
 }
 
 fn with_orders() -> Cluster {
@@ -251,8 +245,8 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
             remove(1, &[1, 2, 4]),
             Request::RaiseFeatureLevel { level: FEATURE_LEVEL },
             Request::RaiseFeatureLevel { level: FEATURE_LEVEL + 1 },
-            Request::AssignSlots { first: 4032, last: 4095, shard: 2 },
-            Request::AssignSlots { first: 4032, last: 4096, shard: 2 },
+            Request::SetReplicas { replicas: 5 },
+            Request::SetReplicas { replicas: 2 },
         ],
         expect![[r#"
             enroll 3 nodes
@@ -302,69 +296,6 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               InvalidArgument("slots 4032 to 4096 are no range below 4096")
         "#]],
     );
-}
-
-#[test]
-fn settings_change_the_limits_of_one_namespace_or_of_all() {
-    let cluster = check(
-        with_orders(),
-        vec![
-            set(None, "limit.blobSize.error", Some("1000")),
-            set(None, "limit.blobSize.error", Some("1000")),
-            set(Some("orders"), "limit.blobSize.error", Some("2000")),
-            set(Some("orders"), "history.defaultWorkflowTaskTimeout", Some("1m30s")),
-            set(Some("orders"), "system.enableEagerWorkflowStart", Some("false")),
-            set(Some("orders"), "limit.blobSize.error", Some("-1")),
-            set(Some("orders"), "history.defaultWorkflowTaskTimeout", Some("soon")),
-            set(Some("orders"), "system.enableEagerWorkflowStart", Some("maybe")),
-            set(Some("orders"), "no.such.key", Some("1")),
-            set(Some("nope"), "limit.blobSize.error", Some("1")),
-        ],
-        expect![[r#"
-            Set { namespace: None, key: "limit.blobSize.error", value: Some("1000") }
-              Setting { key: "limit.blobSize.error", value: Some("1000") }
-            Set { namespace: None, key: "limit.blobSize.error", value: Some("1000") }
-            Set { namespace: Some("orders"), key: "limit.blobSize.error", value: Some("2000") }
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 0 [], settings {"limit.blobSize.error": "2000"}
-            Set { namespace: Some("orders"), key: "history.defaultWorkflowTaskTimeout", value: Some("1m30s") }
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 0 [], settings {"history.defaultWorkflowTaskTimeout": "1m30s", "limit.blobSize.error": "2000"}
-            Set { namespace: Some("orders"), key: "system.enableEagerWorkflowStart", value: Some("false") }
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 0 [], settings {"history.defaultWorkflowTaskTimeout": "1m30s", "limit.blobSize.error": "2000", "system.enableEagerWorkflowStart": "false"}
-            Set { namespace: Some("orders"), key: "limit.blobSize.error", value: Some("-1") }
-              InvalidArgument("limit.blobSize.error must be a number of at least 1")
-            Set { namespace: Some("orders"), key: "history.defaultWorkflowTaskTimeout", value: Some("soon") }
-              InvalidArgument("history.defaultWorkflowTaskTimeout must be a duration such as 10s")
-            Set { namespace: Some("orders"), key: "system.enableEagerWorkflowStart", value: Some("maybe") }
-              InvalidArgument("system.enableEagerWorkflowStart must be true or false")
-            Set { namespace: Some("orders"), key: "no.such.key", value: Some("1") }
-              InvalidArgument("there is no setting \"no.such.key\"")
-            Set { namespace: Some("nope"), key: "limit.blobSize.error", value: Some("1") }
-              NamespaceNotFound { namespace: "nope" }
-        "#]],
-    );
-    let orders = cluster.namespace("orders").unwrap();
-    let limits = cluster.limits(&orders.id);
-    assert_eq!(limits.blob_bytes_max, 2000);
-    assert_eq!(limits.workflow_task_timeout.as_secs(), 90);
-    assert!(!limits.eager_workflow_start);
-    assert_eq!(limits.retention, orders.retention);
-    assert_eq!(cluster.limits(SYSTEM_NAMESPACE_ID).blob_bytes_max, 1000);
-    let back = check(
-        cluster.clone(),
-        vec![
-            set(Some("orders"), "limit.blobSize.error", None),
-            set(None, "limit.blobSize.error", None),
-            set(None, "limit.blobSize.error", None),
-        ],
-        expect![[r#"
-            Set { namespace: Some("orders"), key: "limit.blobSize.error", value: None }
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 0 [], settings {"history.defaultWorkflowTaskTimeout": "1m30s", "system.enableEagerWorkflowStart": "false"}
-            Set { namespace: None, key: "limit.blobSize.error", value: None }
-              Setting { key: "limit.blobSize.error", value: None }
-            Set { namespace: None, key: "limit.blobSize.error", value: None }
-        "#]],
-    );
-    assert_eq!(back.limits(&orders.id).blob_bytes_max, Limits::default().blob_bytes_max);
 }
 
 #[test]

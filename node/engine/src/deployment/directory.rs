@@ -63,16 +63,6 @@ impl Directory {
         self.deployments.insert(state.key.clone(), state.clone());
     }
 
-    /// Forgets the deployments of these slots, whose rows are about to be read anew.
-    pub fn forget(&mut self, mut is_of: impl FnMut(u16) -> bool) {
-        let gone: Vec<_> =
-            self.deployments.values().filter(|state| is_of(state.key.slot())).cloned().collect();
-        for state in gone {
-            self.unlist(&state);
-            self.deployments.remove(&state.key);
-        }
-    }
-
     fn unlist(&mut self, state: &DeploymentState) {
         for queue in state.versions.values().flat_map(|version| &version.queues) {
             let key = (state.key.namespace_id().to_owned(), queue.clone());

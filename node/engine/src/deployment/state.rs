@@ -14,11 +14,14 @@ use crate::{
     schedule::state::Given,
 };
 
-/// Which deployment. Its name is hashed to a slot as workflow ids are, but names another thing.
+/// Which deployment.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DeploymentKey(WorkflowKey);
 
 impl DeploymentKey {
+    /// Every node needs all deployments, so they lie in the shard that every node has.
+    pub const SLOT: u16 = 0;
+
     pub fn new(namespace_id: &str, name: &str) -> DeploymentKey {
         DeploymentKey(WorkflowKey::new(namespace_id, name))
     }
@@ -32,7 +35,7 @@ impl DeploymentKey {
     }
 
     pub fn slot(&self) -> u16 {
-        self.0.slot()
+        DeploymentKey::SLOT
     }
 }
 

@@ -173,6 +173,8 @@ fn keep(execution: &mut Execution, record: &Record) {
         R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
         R::RetainUntil(time) => execution.retain_until = Some(*time),
         R::SetBack(now) => execution.set_back(*now),
+        #[cfg(feature = "next-release")]
+        R::SignalBytes(bytes) => execution.signal_bytes += bytes,
         R::Deleted => execution.deleted = true,
         R::RoutedBy(revision) => execution.versioning.revision = *revision,
 

@@ -123,6 +123,9 @@ pub struct Execution {
     pub skipping: Shared<Skipping>,
     #[serde(skip)]
     pub nexus: Shared<Nexus>,
+    #[cfg(feature = "next-release")]
+    #[serde(skip)]
+    pub signal_bytes: u64,
 }
 
 impl Execution {

@@ -215,6 +215,8 @@ pub enum Record {
     },
     /// It is this time, and not as late as the run has it: what waits, waits from now on.
     SetBack(Time),
+    #[cfg(feature = "next-release")]
+    SignalBytes(u64),
 }
 
 /// What happened to one run in one entry.

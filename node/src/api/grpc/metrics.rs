@@ -21,15 +21,42 @@ const ERRORS: [(&str, &[&str]); 6] = [
     ("service_errors_context_timeout", &["deadline_exceeded"]),
 ];
 
+/// The calls that count as an `action` (common/rpc/interceptor/telemetry.go).
+const ACTIONS: [&str; 13] = [
+    "StartWorkflowExecution",
+    "SignalWorkflowExecution",
+    "SignalWithStartWorkflowExecution",
+    "ResetWorkflowExecution",
+    "UpdateWorkflowExecution",
+    "ExecuteMultiOperation",
+    "QueryWorkflow",
+    "RecordActivityTaskHeartbeat",
+    "RecordActivityTaskHeartbeatById",
+    "CreateSchedule",
+    "UpdateSchedule",
+    "DeleteSchedule",
+    "PatchSchedule",
+];
+
 /// Counts and times the calls that clients make to one node. Labels are methods and codes, never what users chose.
 pub struct ApiMetrics {
     requests: Family<Labels<2>, Counter>,
     latency: Durations<Labels<2>>,
+    actions: Family<Labels<2>, Counter>,
     errors_by_type: Family<Labels<3>, Counter>,
     errors: [(Family<Labels<2>, Counter>, &'static [&'static str]); ERRORS.len()],
 }
 
 impl ApiMetrics {
+    /// The counter of a step for which the real server calls one of its inner services.
+    pub fn inner_requests(&self, service: &'static str, operation: &'static str) -> Counter {
+        self.requests.get_or_create_owned(&[("service_name", service), ("operation", operation)])
+    }
+
+    pub fn actions(&self, operation: &'static str) -> Counter {
+        self.actions.get_or_create_owned(&[SERVICE, ("operation", operation)])
+    }
+
     pub fn new(metrics: &Metrics) -> ApiMetrics {
         ApiMetrics {
             requests: metrics.add("service_requests", "Calls of the public API", Family::default()),
@@ -37,6 +64,11 @@ impl ApiMetrics {
                 "service_latency",
                 "Seconds that they took, long polls included",
                 durations(),
+            ),
+            actions: metrics.add(
+                "action",
+                "Calls and commands that do something for a user",
+                Family::default(),
             ),
             errors_by_type: metrics.add("service_error_with_type", "Errors by gRPC code", Family::default()),
             errors: ERRORS.map(|(name, codes)| {
@@ -59,6 +91,9 @@ impl Observer for ApiMetrics {
     }
 
     fn ended(&self, operation: &'static str, took: Duration, error: Option<&'static str>) {
+        if error.is_none() && ACTIONS.contains(&operation) {
+            self.actions(operation).inc();
+        }
         let operation = ("operation", operation);
         self.latency.get_or_create(&[SERVICE, operation]).observe(took.as_secs_f64());
         let Some(code) = error else { return };

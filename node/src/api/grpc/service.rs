@@ -29,6 +29,7 @@ use crate::api::{
     status,
 };
 use crate::base::bounds::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::base::traces;
 
 pub const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 pub const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
@@ -149,11 +150,10 @@ async fn handled(
         deadline,
         forwarded: origin == Origin::Node,
     };
+    let answer = traces::call(method.path, headers, (method.run)(call));
     match deadline {
-        Some(deadline) => {
-            timeout_at(deadline, (method.run)(call)).await.unwrap_or_else(|_| Err(deadline_exceeded()))
-        }
-        None => (method.run)(call).await,
+        Some(deadline) => timeout_at(deadline, answer).await.unwrap_or_else(|_| Err(deadline_exceeded())),
+        None => answer.await,
     }
 }
 

@@ -31,7 +31,7 @@ use serde_bytes::ByteBuf;
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::api::route::{Failure, ROUTE_TIMEOUT, Repeat, to_home};
+use crate::api::route::{Failure, ROUTE_TIMEOUT, Repeat, to_slot};
 use crate::api::{
     call::{Answer, Scope, encode},
     checks::validate,
@@ -133,7 +133,7 @@ pub(crate) async fn describe_version(
     let report_stats = request.report_task_queue_stats;
     let key = &DeploymentKey::new(scope.namespace_id(), &version.deployment);
     let (scope, version) = (&scope, &version);
-    to_home(&scope.call, scope.namespace_id(), key.name(), Repeat::Safe, |shard| async move {
+    to_slot(&scope.call, DeploymentKey::SLOT, Repeat::Safe, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
         let reply = backend.call(shard, (key.clone(), DeploymentRequest::Describe).into(), deadline).await;
@@ -375,7 +375,7 @@ pub(crate) async fn update_compute(
     ));
     let key = &DeploymentKey::new(scope.namespace_id(), &version.deployment);
     let (scope, missing, done) = (&scope, &missing, &done);
-    to_home(&scope.call, scope.namespace_id(), key.name(), Repeat::Safe, |shard| async move {
+    to_slot(&scope.call, DeploymentKey::SLOT, Repeat::Safe, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
         match backend.call(shard, (key.clone(), DeploymentRequest::Describe).into(), deadline).await {
@@ -419,7 +419,7 @@ async fn ask(
 ) -> Answer {
     let key = &DeploymentKey::new(scope.namespace_id(), name);
     let (request, answer) = (&request, &answer);
-    to_home(&scope.call, scope.namespace_id(), name, repeat, |shard| async move {
+    to_slot(&scope.call, DeploymentKey::SLOT, repeat, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
         let reply = backend.call(shard, (key.clone(), request.clone()).into(), deadline).await?;

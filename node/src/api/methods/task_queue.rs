@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use everlog_engine::base::key::slot;
 use everlog_proto::api::{
     enums::v1::{DescribeTaskQueueMode, TaskQueueKind, TaskQueueType},
     taskqueue::v1::{TaskQueuePartitionMetadata, TaskQueueTypeInfo, TaskQueueVersionInfo},
@@ -100,7 +101,7 @@ pub(crate) async fn partitions(scope: Scope, mut request: ListTaskQueuePartition
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?;
     let only = TaskQueuePartitionMetadata {
         key: queue.name.clone(),
-        owner_host_name: match scope.call.shared.backend.locate(scope.namespace_id(), &queue.name) {
+        owner_host_name: match scope.call.shared.backend.locate(slot(scope.namespace_id(), &queue.name)) {
             Place::Here(_) => scope.call.shared.backend.cluster().address,
             Place::There(node) => format!("node {node}"),
             Place::Unknown => String::new(),
@@ -123,7 +124,7 @@ pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest
     let queues = [(&request.sticky_task_queue, true), (&request.task_queue, false)];
     for (queue, sticky) in queues {
         let elsewhere = || {
-            let place = scope.call.shared.backend.locate(scope.namespace_id(), queue);
+            let place = scope.call.shared.backend.locate(slot(scope.namespace_id(), queue));
             scope.call.forwarded && !matches!(place, Place::Here(_))
         };
         if queue.is_empty() || elsewhere() {

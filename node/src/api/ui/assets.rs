@@ -8,11 +8,12 @@ use http::{HeaderValue, Response, StatusCode, header};
 use crate::api::http::unescape;
 
 /// What every path that is no file shows: the UI finds its way from there.
-const INDEX: &str = "index.html";
+pub(super) const INDEX: &str = "index.html";
 /// Files below it never change; their names do.
 const IMMUTABLE: &str = "_app/immutable/";
 /// Here a file that is not there is a mistake, and no path of the UI.
 const FILES_ONLY: &str = "_app/";
+pub(super) const UNKNOWN_TYPE: &str = "application/octet-stream";
 const FOREVER: &str = "public, max-age=31536000, immutable";
 
 /// A folder of files. A cheap handle.
@@ -42,7 +43,8 @@ impl Assets {
             Some(bytes) => file(INDEX, bytes),
             None => text(
                 StatusCode::NOT_FOUND,
-                "The files of the Web UI are not in the folder that `ui.assets` names; `cargo x ui-assets` gets them.\n",
+                "The files of the Web UI are not there yet. The node gets them from the `temporal` program or from `ui.assets`; \
+                 its log says more. The cluster's own page is /everlog.\n",
             ),
         }
     }
@@ -81,7 +83,7 @@ fn text(status: StatusCode, text: &'static str) -> Response<Body> {
 }
 
 /// By the name's ending; what is unknown is bytes, which no browser shows.
-fn content_type(name: &str) -> &'static str {
+pub(super) fn content_type(name: &str) -> &'static str {
     match name.rsplit('.').next().unwrap_or_default() {
         "html" => "text/html; charset=utf-8",
         "js" | "mjs" => "text/javascript; charset=utf-8",
@@ -96,6 +98,7 @@ fn content_type(name: &str) -> &'static str {
         "woff2" => "font/woff2",
         "ttf" => "font/ttf",
         "txt" => "text/plain; charset=utf-8",
-        _ => "application/octet-stream",
+        "webp" => "image/webp",
+        _ => UNKNOWN_TYPE,
     }
 }

@@ -1,22 +1,25 @@
-//! `everlog cluster members|remove|drain|resume`.
+//! The commands of `everlog cluster` that show or change the members.
 //!
 //! A command asks for a change and then watches it. The cluster goes on with the change if the command is interrupted.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use everlog_engine::cluster::{Member, MemberState, NodeId};
-use everlog_proto::cluster::GroupStatus;
+use everlog_proto::cluster::{GroupStatus, StatusReply};
 use serde_json::json;
 
 use super::{ask, ask_all, request};
 use crate::shells::{
-    members::MemberRequest,
+    members::{Listed, MemberRequest, state_name},
     messages::{NodeMessage, NodeReply},
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// A command that sees no progress for so long says where to look, and gives up after so long.
+const HINT_AFTER: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Args)]
 pub(super) struct Target {
@@ -24,68 +27,144 @@ pub(super) struct Target {
     node: String,
 }
 
-async fn members(address: &str) -> Result<Vec<Member>> {
-    match request(address, NodeMessage::Members(MemberRequest::List)).await? {
-        NodeReply::Members(members) => Ok(members),
-        _ => bail!("the node is of another release"),
+/// The cluster as one node sees it.
+struct View {
+    status: StatusReply,
+    listed: Listed,
+}
+
+impl View {
+    async fn of(address: &str) -> Result<View> {
+        let status = ask(address).await?;
+        match request(address, NodeMessage::Members(MemberRequest::List)).await? {
+            NodeReply::Members(listed) => Ok(View { status, listed }),
+            _ => bail!("the node is of another release"),
+        }
+    }
+
+    fn find(&self, named: &str) -> Result<&Member> {
+        let by_number = self.listed.members.iter().find(|member| named.parse() == Ok(member.info.id));
+        let member =
+            by_number.or_else(|| self.listed.members.iter().rfind(|member| member.info.name == named));
+        member.with_context(|| format!("no node has the number or name {named}"))
+    }
+
+    fn shards_where(&self, holds: impl Fn(&GroupStatus) -> bool) -> usize {
+        self.status.groups.iter().filter(|group| holds(group)).count()
+    }
+
+    /// The shards that are not where they belong.
+    fn moving(&self) -> usize {
+        let wanted = &self.listed.placement.voters;
+        self.shards_where(|it| {
+            wanted.get(it.group as usize).is_none_or(|wanted| !wanted.iter().eq(&it.voters))
+        })
+    }
+
+    fn text(&self, as_json: bool) -> String {
+        let (View { status, listed }, moving) = (self, self.moving());
+        let (cluster, replicas, level) =
+            (&status.cluster_id, listed.placement.replicas, listed.feature_level);
+        let (mut objects, mut lines) = (
+            Vec::new(),
+            vec![
+                format!(
+                    "cluster {cluster}: {replicas} replicas, {moving} shards moving, feature level {level}"
+                ),
+                format!(
+                    "NODE  {:<22} {:<12} {:<22} {:<22} STATE     VOTES IN",
+                    "NAME", "ZONE", "PEER", "API"
+                ),
+            ],
+        );
+        for member in &status.members {
+            let (node, peer) = (member.node_id, &member.peer_address);
+            let (name, zone, api, state) = match listed.members.iter().find(|it| it.info.id == node) {
+                Some(Member { info, state, .. }) => {
+                    (&info.name, &*info.zone, &info.public_address, state_name(*state))
+                }
+                None => (peer, "", &member.api_address, "founding"),
+            };
+            let votes = self.shards_where(|group| group.voters.contains(&node));
+            let is_reached = node == status.node_id || status.reaches.contains(&node);
+            objects.push(json!({
+                "node": node, "name": name, "zone": zone, "peer": peer, "api": api, "state": state, "votes": votes,
+                "reached": is_reached,
+            }));
+            let (all, silence) = (status.groups.len(), if is_reached { "" } else { "; does not answer" });
+            lines.push(format!("{node:<5} {name:<22} {zone:<12} {peer:<22} {api:<22} {state:<9} {votes} of {all} shards{silence}"));
+        }
+        let object = json!({
+            "cluster": cluster, "replicas": replicas, "moving": moving, "feature_level": level, "members": objects,
+        });
+        if as_json { format!("{object:#}") } else { lines.join("\n") }
     }
 }
 
-pub(super) async fn list(address: &str, as_json: bool) -> Result<()> {
-    let (status, listed) = (ask(address).await?, members(address).await?);
-    let rows = status.members.iter().map(|member| {
-        let listed = listed.iter().find(|listed| listed.info.id == member.node_id);
-        let state = match listed.map(|listed| listed.state) {
-            None => "founding",
-            Some(MemberState::Learner) => "joining",
-            Some(MemberState::Voter) => "voter",
-            Some(MemberState::Draining) => "drained",
-            Some(MemberState::Leaving | MemberState::Removed) => "leaving",
-        };
-        let (name, api) = listed.map_or((&member.peer_address, &member.api_address), |it| {
-            (&it.info.name, &it.info.public_address)
-        });
-        let votes = status.groups.iter().filter(|group| group.voters.contains(&member.node_id)).count();
-        let is_reached = member.node_id == status.node_id || status.reaches.contains(&member.node_id);
-        (member.node_id, name, &member.peer_address, api, state, votes, is_reached)
-    });
-    if as_json {
-        let members = rows.map(|(node, name, peer, api, state, votes, is_reached)| {
-            json!({
-                "node": node, "name": name, "peer": peer, "api": api, "state": state, "votes": votes,
-                "reached": is_reached,
-            })
-        });
-        say!("{:#}", json!({ "cluster": status.cluster_id, "members": members.collect::<Vec<_>>() }));
-        return Ok(());
+pub(super) async fn list(address: &str, as_json: bool, again: bool) -> Result<()> {
+    let mut shown = String::new();
+    loop {
+        let text = View::of(address).await?.text(as_json);
+        if text != shown {
+            say!("{text}");
+            shown = text;
+        }
+        if !again {
+            return Ok(());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
     }
-    say!("cluster {}", status.cluster_id);
-    say!("{:<5} {:<22} {:<22} {:<22} {:<9} VOTES IN", "NODE", "NAME", "PEER", "API", "STATE");
-    for (node, name, peer, api, state, votes, is_reached) in rows {
-        let silence = if is_reached { "" } else { "; does not answer" };
-        say!(
-            "{node:<5} {name:<22} {peer:<22} {api:<22} {state:<9} {votes} of {} shards{silence}",
-            status.groups.len()
-        );
-    }
+}
+
+pub(super) async fn add(address: &str, name: &str) -> Result<()> {
+    await_join(address, name, None).await?;
+    await_places(address).await?;
+    say!("node {name} has its shards");
     Ok(())
+}
+
+pub(super) async fn replace(address: &str, old: &Target, name: &str) -> Result<()> {
+    let old = View::of(address).await?.find(&old.node)?.info.id;
+    let witness = witness(address, old).await?;
+    await_join(&witness, name, Some(old)).await?;
+    remove(&witness, &Target { node: old.to_string() }).await
+}
+
+async fn await_join(address: &str, name: &str, not: Option<NodeId>) -> Result<()> {
+    watch(address, |view| match view.find(name).ok().filter(|it| it.stays() && Some(it.info.id) != not) {
+        None => Some(format!(
+            "start the node with an empty folder: everlog server --join {} --name {name}",
+            view.status.peer_address
+        )),
+        Some(member) => {
+            (member.state == MemberState::Learner).then(|| format!("{} shards are moving", view.moving()))
+        }
+    })
+    .await
+}
+
+async fn await_places(address: &str) -> Result<()> {
+    watch(address, |view| (view.moving() > 0).then(|| format!("{} shards are moving", view.moving()))).await
 }
 
 pub(super) async fn remove(address: &str, target: &Target) -> Result<()> {
     let (node, witness) = change(address, target, MemberRequest::Remove).await?;
-    let has = |group: &GroupStatus| group.voters.contains(&node) || group.learners.contains(&node);
-    count_down(&witness, &format!("shards still have node {node}"), has).await?;
-    while !ask(&witness).await?.removed.contains(&node) {
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    watch(&witness, |view| {
+        let left = view.shards_where(|group| group.voters.contains(&node) || group.learners.contains(&node));
+        (!view.status.removed.contains(&node)).then(|| format!("{left} shards still have node {node}"))
+    })
+    .await?;
     say!("node {node} is removed");
-    Ok(())
+    await_places(&witness).await
 }
 
 pub(super) async fn drain(address: &str, target: &Target) -> Result<()> {
     let (node, witness) = change(address, target, MemberRequest::Drain).await?;
-    count_down(&witness, "shards still wait for another leader", |group| [0, node].contains(&group.leader))
-        .await?;
+    watch(&witness, |view| {
+        let left = view.shards_where(|group| [0, node].contains(&group.leader));
+        (left > 0).then(|| format!("{left} shards still wait for another leader"))
+    })
+    .await?;
     say!("node {node} is drained, and may be stopped");
     Ok(())
 }
@@ -96,39 +175,53 @@ pub(super) async fn resume(address: &str, target: &Target) -> Result<()> {
     Ok(())
 }
 
+pub(super) async fn set_replicas(address: &str, count: u8) -> Result<()> {
+    request(address, NodeMessage::Members(MemberRequest::SetReplicas(count))).await?;
+    await_places(address).await?;
+    say!("each shard has {count} replicas, as far as there are so many nodes");
+    Ok(())
+}
+
+pub(super) async fn upgrade(address: &str) -> Result<()> {
+    request(address, NodeMessage::Members(MemberRequest::Upgrade)).await?;
+    say!("the cluster writes feature level {}", View::of(address).await?.listed.feature_level);
+    Ok(())
+}
+
 /// Asks for a change of a node. Returns its number, and the address of a node at which the change can be watched.
 async fn change(
     address: &str,
     target: &Target,
     asked: fn(NodeId) -> MemberRequest,
 ) -> Result<(NodeId, String)> {
-    let (members, named) = (members(address).await?, &target.node);
-    let by_number = members.iter().find(|member| named.parse() == Ok(member.info.id));
-    let member = by_number.or_else(|| members.iter().rfind(|member| member.info.name == *named));
-    let node = member.with_context(|| format!("no node has the number or name {named}"))?.info.id;
-    let mut answers = ask_all(address).await?.into_iter();
-    let other = answers.find(|it| it.node != node && it.status.as_ref().is_ok_and(|status| status.ready));
-    let witness = other.map_or_else(|| address.to_owned(), |other| other.address);
+    let node = View::of(address).await?.find(&target.node)?.info.id;
+    let witness = witness(address, node).await?;
     request(&witness, NodeMessage::Members(asked(node))).await?;
     Ok((node, witness))
 }
 
-/// Says how many shards are left, until none is.
-async fn count_down(address: &str, what: &str, is_left: impl Fn(&GroupStatus) -> bool) -> Result<()> {
-    let mut told = 0;
+/// The address of another node than this one, a ready one if there is any.
+async fn witness(address: &str, node: NodeId) -> Result<String> {
+    let others = ask_all(address).await?.into_iter().filter(|it| it.node != node);
+    let best = others.filter_map(|it| Some((!it.status.ok()?.ready, it.address))).min();
+    Ok(best.map_or_else(|| address.to_owned(), |(_, address)| address))
+}
+
+/// Says what is left to do, until nothing is.
+async fn watch(address: &str, left: impl Fn(&View) -> Option<String>) -> Result<()> {
+    let (mut told, mut since, mut is_hinted) = (String::new(), Instant::now(), false);
     loop {
-        let status = ask(address)
-            .await
-            .ok()
-            .context("the watched node is gone; the change goes on without this command")?;
-        match status.groups.iter().filter(|group| is_left(group)).count() {
-            0 => return Ok(()),
-            left if left == told => {}
-            left => {
-                say!("{left} {what}");
-                told = left;
-            }
+        let view = View::of(address).await.context("a change that has begun goes on without this command")?;
+        let Some(left) = left(&view) else { return Ok(()) };
+        if left != told {
+            say!("{left}");
+            (told, since) = (left, Instant::now());
+        } else if since.elapsed() > HINT_AFTER && !std::mem::replace(&mut is_hinted, true) {
+            say!(
+                "a shard waits for a node that is down, behind or short of room; see `everlog cluster status`"
+            );
         }
+        ensure!(since.elapsed() < PATIENCE, "nothing has changed for an hour; the cluster goes on trying");
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

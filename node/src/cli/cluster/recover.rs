@@ -1,6 +1,6 @@
 //! `everlog cluster recover`: the last resort when the majority is gone for good.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::{ask, list};
@@ -14,6 +14,9 @@ use crate::{
 pub(super) struct Options {
     #[command(flatten)]
     node: NodeOptions,
+    /// A copy of the data folder of another survivor, for the shards that this node lacks or has less of. It is used up.
+    #[arg(long, value_name = "FOLDER")]
+    with: Vec<std::path::PathBuf>,
     /// Do it. Without this flag the command only says what it would do.
     #[arg(long)]
     confirm: bool,
@@ -30,6 +33,12 @@ pub(super) async fn run(options: Options) -> Result<()> {
     let folder = Folder::open(data, me, config.raft.shards)?;
     ensure!(folder.initialized(), "the data folder {} was never complete", data.display());
     ensure!(!folder.removed().contains(&me), "node {me} was removed, and lacks all that happened since");
+    let mut survivors = Vec::new();
+    for path in &options.with {
+        let other = Folder::open_any(path)?.filter(|other| other.cluster_id() == folder.cluster_id());
+        survivors
+            .push(other.with_context(|| format!("{} is no data folder of this cluster", path.display()))?);
+    }
     let others = folder.others(&config);
     let answers = futures::future::join_all(others.values().map(|address| ask(address))).await;
     let running: Vec<u64> = answers.iter().flatten().map(|status| status.node_id).collect();
@@ -51,7 +60,7 @@ pub(super) async fn run(options: Options) -> Result<()> {
         say!("- This node may lack much more: {why}.");
     }
     ensure!(options.confirm, "nothing was changed; keep a copy of the folder, and repeat with --confirm");
-    restore::recover(&config, &folder).await?;
+    restore::recover(&config, &folder, &survivors).await?;
     say!(
         "Done. Start this node as before, and the others with empty folders and `--join {}`.",
         config.me().peer

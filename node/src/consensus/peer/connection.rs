@@ -7,7 +7,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use super::{CLUSTER_ID, Error, FROM, Identity, MESSAGE_BYTES_MAX, TARGET, not_applied};
+use super::{CLUSTER_ID, Error, FROM, Identity, LEVEL, MESSAGE_BYTES_MAX, TARGET, VERSION, not_applied};
 
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,6 +65,8 @@ pub(super) fn address<T>(request: &mut Request<T>, me: &Identity, node: u64) -> 
     metadata.insert(CLUSTER_ID, cluster_id);
     metadata.insert(TARGET, number(node));
     metadata.insert(FROM, number(me.node_id));
+    metadata.insert(VERSION, MetadataValue::from_static(env!("CARGO_PKG_VERSION")));
+    metadata.insert(LEVEL, me.feature_level().into());
     me.starts.name(metadata, node);
     Ok(())
 }

@@ -461,6 +461,7 @@ fn kind(body: &Body) -> &'static str {
         Body::Vote(_) => "vote",
         Body::Transfer(_) => "transfer",
         Body::Probe(_) => "probe",
+        Body::Notice(_) => "notice",
         Body::Internal(_) => "internal",
         Body::AppendReply(_) | Body::VoteReply(_) | Body::TransferReply(_) | Body::Refused(_) => "answer",
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::extract::{self, State};
 use axum::middleware::{self, Next};
 use bytes::Bytes;
+use everlog_engine::cluster::FEATURE_LEVEL;
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
 use futures::future::BoxFuture;
@@ -18,8 +19,8 @@ use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{
-    CLUSTER_ID, FORWARDED, FROM, INTERNAL_TIMEOUT, Identity, MESSAGE_BYTES_MAX, Peers, TARGET, connection,
-    link, not_applied, way,
+    CLUSTER_ID, FORWARDED, FROM, INTERNAL_TIMEOUT, Identity, LEVEL, MESSAGE_BYTES_MAX, Peers, TARGET,
+    VERSION, connection, link, not_applied, way,
 };
 use crate::base::bounds::FRAME_BYTES_FULL;
 
@@ -123,6 +124,14 @@ fn check(me: &Identity, metadata: &MetadataMap) -> Result<u64, Status> {
     let from = text(FROM).parse();
     let from = from.map_err(|_| stranger("the call does not say which node calls".to_owned()))?;
     me.starts.check(from, metadata)?;
+    me.hear_feature_level(text(LEVEL).parse().unwrap_or_default());
+    if me.feature_level() > FEATURE_LEVEL {
+        return Err(stranger(format!(
+            "node {} cannot read what version {} writes; upgrade it",
+            me.node_id,
+            text(VERSION)
+        )));
+    }
     Ok(from)
 }
 

@@ -24,7 +24,7 @@ const VIA: &str = "everlog-via";
 const NO_WAY: &str = "everlog-no-way";
 /// A call whose connection has been silent for so long more than it takes to notice is given up.
 const LOST_AFTER: Duration = Duration::from_millis(500);
-/// A node that has not heard half of the others for so long tells its callers to go elsewhere.
+/// A node that has not heard half of the voters for so long tells its callers to go elsewhere.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 const CUT_OFF_LOOK_EVERY: Duration = Duration::from_millis(250);
 
@@ -51,7 +51,7 @@ impl Peers {
         Err(not_applied(format!("node {node} cannot be reached from node {}", self.identity().node_id)))
     }
 
-    /// Resolves when this node has lost the majority: nothing that shards are asked can be answered here.
+    /// Resolves when this node reaches the majority of no shard: nothing that they are asked can be answered here.
     pub async fn cut_off(&self) {
         let mut is_cut_off = self.inner.is_cut_off.subscribe();
         if is_cut_off.wait_for(|is_cut_off| *is_cut_off).await.is_err() {
@@ -63,15 +63,19 @@ impl Peers {
     pub(super) async fn watch_majority(peers: Weak<Inner>) {
         while let Some(inner) = peers.upgrade() {
             let peers = Peers { inner };
-            let (others, lost) = {
-                let table = peers.table();
-                let voters = peers.inner.voters.lock().unwrap_or_else(PoisonError::into_inner);
-                let others = || table.iter().filter(|(node, _)| voters.is_empty() || voters.contains(node));
-                (others().count(), others().filter(|(_, peer)| peer.link.down_since(CUT_OFF_AFTER)).count())
-            };
-            let (all, left) = (others + 1, others + 1 - lost);
+            let all: Vec<u64> =
+                peers.known().into_iter().map(|(node, _)| node).chain([peers.identity().node_id]).collect();
+            let lost_of =
+                |nodes: &[u64]| nodes.iter().filter(|node| peers.down_for(**node, CUT_OFF_AFTER)).count();
+            let (others, lost) = (all.len() - 1, lost_of(&all));
+            let mut groups = peers.inner.voters.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            groups.retain(|voters| !voters.is_empty());
+            if groups.is_empty() {
+                groups.insert(all);
+            }
             // Before there is a cluster, there is nothing to be cut off from.
-            let is_cut_off = 2 * left <= all && peers.identity().cluster_id().is_some();
+            let is_cut_off = groups.iter().all(|voters| 2 * lost_of(voters) >= voters.len())
+                && peers.identity().cluster_id().is_some();
             peers.inner.is_cut_off.send_if_modified(|before| {
                 match (*before, is_cut_off) {
                     (false, true) => {

@@ -1,6 +1,7 @@
 //! Spreading the leaderships over the nodes, and handing them over before a stop.
 //!
-//! Shard `i` prefers the `i`-th of its voters, counted round. A node that leads a shard which another
+//! Each shard prefers the voter that the fewest shards before it prefer.
+//! A node that leads a shard which another
 //! should lead gives it away when that other node has been reachable for a while, is level with the
 //! log, and says that it is not about to stop; one shard at a time, so that writes to the others go
 //! on. Where two nodes do not hear each other, one that hears both is better placed than either, and leads for as long
@@ -43,7 +44,7 @@ pub async fn balance(
             () = tokio::time::sleep(clock.jitter(every)) => {}
             () = risen(&mut stop) => return,
         }
-        for (at, group) in groups.iter().enumerate() {
+        for (at, (group, preferred)) in groups.iter().zip(preferred(&groups)).enumerate() {
             if !group.leadership().borrow().is_me {
                 leading[at] = None;
                 continue;
@@ -52,9 +53,9 @@ pub async fn balance(
             if since.elapsed() < LEAD_MIN || paused_until[at].is_some_and(|until| Instant::now() < until) {
                 continue;
             }
-            let Some(to) = better_placed(me, group, &peers).await else { continue };
+            let Some(to) = better_placed(me, group, preferred, &peers).await else { continue };
             match group.transfer_leader(to).await {
-                Ok(()) => tracing::info!(group = group.id(), to, "leadership moved to where it belongs"),
+                Ok(()) => tracing::debug!(group = group.id(), to, "leadership moved to where it belongs"),
                 Err(error) => {
                     tracing::warn!(group = group.id(), to, %error, "leadership could not be moved");
                     paused_until[at] = Some(Instant::now() + PAUSE_AFTER_FAILURE);
@@ -67,30 +68,33 @@ pub async fn balance(
 /// Gives away all leaderships of this node, to whoever is best able to take each.
 pub async fn hand_over(groups: &Groups, peers: &Peers) {
     let leading = groups.iter().filter(|group| group.leadership().borrow().is_me);
-    futures::future::join_all(leading.map(|group| async move {
-        for to in group.successors() {
-            if group.may_hand_over(to).is_err() || !willing(peers, to).await {
-                continue;
-            }
-            match group.transfer_leader(to).await {
-                Ok(()) => tracing::info!(group = group.id(), to, "leadership handed over"),
-                // The voter fell behind while this node wound down, and the library has not been asked.
-                Err(TransferError::Behind { .. } | TransferError::Silent { .. }) => continue,
-                Err(error) => {
-                    tracing::warn!(group = group.id(), to, %error, "leadership was not handed over")
-                }
-            }
-            // The library does not try a second voter in the same term.
-            return;
+    futures::future::join_all(leading.map(|group| hand_over_to(group, peers, |_| true))).await;
+}
+
+/// Gives away one leadership, to the ablest of the voters that suit.
+pub async fn hand_over_to(group: &Group, peers: &Peers, suits: impl Fn(&u64) -> bool) {
+    for to in group.successors().into_iter().filter(suits) {
+        if group.may_hand_over(to).is_err() || !willing(peers, to).await {
+            continue;
         }
-    }))
-    .await;
+        match group.transfer_leader(to).await {
+            Ok(()) => tracing::debug!(group = group.id(), to, "leadership handed over"),
+            Err(TransferError::NotLeader { .. }) => {}
+            // The voter fell behind while this node wound down, and the library has not been asked.
+            Err(TransferError::Behind { .. } | TransferError::Silent { .. }) => continue,
+            Err(error) => {
+                tracing::warn!(group = group.id(), to, %error, "leadership was not handed over")
+            }
+        }
+        // The library does not try a second voter in the same term.
+        return;
+    }
 }
 
 /// The voter that should lead the group instead of this node: who hears more of the others comes first, then who is
 /// preferred.
-async fn better_placed(me: u64, group: &Group, peers: &Peers) -> Option<u64> {
-    let (voters, preferred) = (group.voters(), preferred(group));
+async fn better_placed(me: u64, group: &Group, preferred: u64, peers: &Peers) -> Option<u64> {
+    let voters = group.voters();
     let unheard = voters.iter().filter(|voter| peers.down_for(**voter, PEER_DOWN_MIN)).count();
     let mut best = (unheard, me != preferred, me);
     for to in voters.iter().copied().filter(|to| *to != me && (*to == preferred || unheard > 0)) {
@@ -110,11 +114,14 @@ async fn better_placed(me: u64, group: &Group, peers: &Peers) -> Option<u64> {
     is_better.then_some(to)
 }
 
-/// The voter that should lead the group.
-fn preferred(group: &Group) -> u64 {
-    let voters = group.voters();
-    // Who leads a group is among its voters, so there is one.
-    voters.get(group.id() as usize % voters.len().max(1)).copied().unwrap_or_default()
+/// The voter that should lead each group.
+fn preferred(groups: &Groups) -> Vec<u64> {
+    let mut chosen: Vec<u64> = Vec::new();
+    for group in groups.iter() {
+        let led = |voter: &u64| chosen.iter().filter(|leader| *leader == voter).count();
+        chosen.push(group.voters().into_iter().min_by_key(led).unwrap_or_default());
+    }
+    chosen
 }
 
 /// Whether the node answers, belongs to the cluster, lacks nothing, is fit to lead, and does not intend to stop.

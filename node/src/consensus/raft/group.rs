@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use everlog_proto::cluster::GroupStatus;
@@ -16,7 +16,7 @@ use openraft::{Instant as _, ReadPolicy, ServerState};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::watch;
 
-use super::propose::{Pending, Proposal, ProposeError};
+use super::propose::{Applied, Pending, Proposal, ProposeError};
 use super::recovery::Trust;
 use super::{C, wire};
 use crate::base::bounds::ENTRY_BYTES_MAX;
@@ -60,6 +60,9 @@ struct Inner {
     /// What counts instead of the library's own view, which may stand still.
     heard: watch::Sender<Option<Leadership>>,
     handover: watch::Sender<Handover>,
+    one_handover: tokio::sync::Mutex<()>,
+    rows_lock: tokio::sync::RwLock<()>,
+    noticed: Mutex<Option<Instant>>,
     proposals: Counter,
     failed: Counter,
     pending: Gauge,
@@ -149,7 +152,7 @@ impl Group {
         let (publish, leadership) = watch::channel(Leadership::default());
         let changes = metrics.raft.leader_changes.get_or_create(&label).clone();
         let (heard, listen) = watch::channel(None);
-        tokio::spawn(follow_leadership(id, me, raft.clone(), listen, publish, changes));
+        tokio::spawn(follow_leadership(id, me, raft.clone(), tables.clone(), listen, publish, changes));
         let group = Self {
             inner: Arc::new(Inner {
                 id,
@@ -162,6 +165,9 @@ impl Group {
                 leadership,
                 heard,
                 handover: watch::Sender::default(),
+                one_handover: Default::default(),
+                rows_lock: Default::default(),
+                noticed: Mutex::default(),
                 proposals: metrics.raft.proposals.get_or_create(&label).clone(),
                 failed: metrics.raft.proposals_failed.get_or_create(&label).clone(),
                 pending: metrics.raft.proposals_pending.get_or_create(&label).clone(),
@@ -245,6 +251,7 @@ impl Group {
     /// Hands the leadership to a voter that is able to take it at once. Returns when it has.
     pub async fn transfer_leader(&self, to: u64) -> Result<(), TransferError> {
         let group = self.inner.id;
+        let _one_at_a_time = self.inner.one_handover.lock().await;
         let seen = *self.inner.leadership.borrow();
         self.may_hand_over(to)?;
         if to == self.inner.me {
@@ -421,6 +428,7 @@ impl Group {
             group: self.inner.id,
             role: match (&metrics.running_state, metrics.state) {
                 (Err(_), _) => "stopped",
+                (Ok(()), _) if self.is_observer() => "observer",
                 (Ok(()), ServerState::Leader) if heard.is_some() => "follower",
                 (Ok(()), ServerState::Leader) => "leader",
                 (Ok(()), ServerState::Follower) => "follower",
@@ -481,6 +489,59 @@ impl Group {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.last_quorum_acked.as_ref().map(|at| at.elapsed())
+    }
+
+    /// Whether this node has none of the group's rows, see [`super::observer`].
+    pub fn is_observer(&self) -> bool {
+        self.inner.tables.is_hollow(self.inner.id)
+    }
+
+    /// How long ago this observer last heard of a leader that has a quorum.
+    pub fn notice_age(&self) -> Option<Duration> {
+        self.inner.noticed.lock().unwrap_or_else(PoisonError::into_inner).map(|at| at.elapsed())
+    }
+
+    pub(super) fn noticed(&self) {
+        *self.inner.noticed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// Shared by all that bring entries or rows, and held alone to give the rows up.
+    pub(super) fn rows_lock(&self) -> &tokio::sync::RwLock<()> {
+        &self.inner.rows_lock
+    }
+
+    pub(super) fn me(&self) -> u64 {
+        self.inner.me
+    }
+
+    pub(super) fn vote(&self) -> openraft::type_config::alias::VoteOf<C> {
+        self.inner.raft.server_metrics().borrow_watched().vote
+    }
+
+    /// Waits for a proposal, and says when each node had it on its disk, as far as that is known by then.
+    pub async fn timed(
+        &self,
+        proposal: Proposal,
+    ) -> (Result<Applied, ProposeError>, BTreeMap<u64, SystemTime>) {
+        let (mut metrics, mut seen, mut proposal) =
+            (self.inner.raft.data_metrics(), Vec::new(), std::pin::pin!(proposal));
+        let outcome = loop {
+            tokio::select! {
+                biased;
+                Ok(()) = metrics.changed() => seen.push((SystemTime::now(), metrics.borrow_and_update().replication.clone())),
+                outcome = &mut proposal => break outcome,
+            }
+        };
+        let (index, mut durable) =
+            (outcome.as_ref().map_or(u64::MAX, |applied| applied.index), BTreeMap::new());
+        for (at, matched) in seen.into_iter().rev() {
+            let nodes = matched
+                .into_iter()
+                .flatten()
+                .filter(|(_, last)| last.is_some_and(|last| last.index >= index));
+            durable.extend(nodes.map(|(node, _)| (node, at)));
+        }
+        (outcome, durable)
     }
 
     /// What this member may do in the group.
@@ -555,6 +616,7 @@ async fn follow_leadership(
     id: u64,
     me: u64,
     raft: Raft,
+    tables: Tables,
     mut heard: watch::Receiver<Option<Leadership>>,
     publish: watch::Sender<Leadership>,
     changes: Counter,
@@ -574,17 +636,17 @@ async fn follow_leadership(
             (now.current_leader, wire::vote_term(&now.vote), elected)
         };
         let caught_up = applied.get().is_some_and(|log_id| wire::term(&log_id) == term);
-        let own = Leadership { leader, term, is_me: elected && caught_up };
+        let own = Leadership { leader, term, is_me: elected && caught_up && !tables.is_hollow(id) };
         let next = heard.borrow_and_update().filter(|heard| heard.counts_in(term)).unwrap_or(own);
         publish.send_if_modified(|before| {
             if before.leader != next.leader && next.leader.is_some() {
                 changes.inc();
                 let without_ms = without_since.elapsed().as_millis() as u64;
-                tracing::info!(group = id, leader = next.leader, term = next.term, without_ms, "new leader");
+                tracing::debug!(group = id, leader = next.leader, term = next.term, without_ms, "new leader");
             }
             if before.leader.is_some() && next.leader.is_none() {
                 without_since = Instant::now();
-                tracing::info!(group = id, was = before.leader, term = next.term, "no leader");
+                tracing::debug!(group = id, was = before.leader, term = next.term, "no leader");
             }
             std::mem::replace(before, next) != next
         });

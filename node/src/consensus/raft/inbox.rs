@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tonic::{Status, Streaming};
 
 use super::recovery::Trust;
-use super::{Group, Groups, compare, snapshot, wire};
+use super::{Group, Groups, compare, observer, snapshot, wire};
 use crate::consensus::peer::Inbox;
 
 impl Inbox for Groups {
@@ -57,13 +57,13 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
     let malformed = |error: wire::Error| error.to_string();
     let stopped = |error: &dyn std::fmt::Display| format!("the group has stopped: {error}");
     match body {
-        Body::Append(_) if trust == Trust::None => Err(RECOVERING.to_owned()),
+        Body::Append(_) | Body::Notice(_) if trust == Trust::None => Err(RECOVERING.to_owned()),
         Body::Transfer(_) if trust != Trust::Full => Err(RECOVERING.to_owned()),
         Body::Append(append) => {
             let request = wire::append_back(append).map_err(malformed)?;
-            let reply = raft.append_entries(request).await.map_err(|error| stopped(&error))?;
-            Ok(wire::append_reply(reply))
+            observer::append(group, request).await.map(wire::append_reply)
         }
+        Body::Notice(notice) => observer::hear(from, group, notice).await,
         Body::Vote(vote) => {
             let pre_vote = vote.pre_vote;
             let request = wire::vote_request_back(vote).map_err(malformed)?;

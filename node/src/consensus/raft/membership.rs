@@ -2,7 +2,8 @@
 //!
 //! The leader compares the members with the wanted ones and takes the next step. It remembers nothing, so the next
 //! leader goes on at the same place. A new node is a learner until it is level. Voters change by joint consensus, and
-//! only if a majority of the new voters is level: a change that cannot be committed would stop the group.
+//! only if a majority of the new voters is level: a change that cannot be committed would stop the group. A live voter
+//! goes only when its successor votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ChangeMembers, Instant as _};
 
 use super::Group;
+use crate::consensus::peer::Peers;
 
 /// A node is level if it is at most so many entries behind, and has answered within so long.
 const LAG_MAX: u64 = 256;
@@ -30,10 +32,13 @@ pub struct Membership {
     level: BTreeSet<u64>,
 }
 
-/// The members that all groups should have. A node that is named nowhere stays as it is.
+/// The members that a group should have.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
-    pub staying: BTreeMap<u64, Member>,
+    pub members: BTreeMap<u64, Member>,
+    /// Those of them that should vote.
+    pub voters: BTreeSet<u64>,
+    /// Nodes that leave the cluster.
     pub leaving: BTreeSet<u64>,
     /// Nodes that may not get a vote now.
     pub unfit: BTreeSet<u64>,
@@ -46,6 +51,8 @@ pub enum Step {
     SetVoters(BTreeSet<u64>),
     /// Ends the joint consensus that an earlier step has begun.
     Finish,
+    /// The leader is the one to go, and one of these should lead first.
+    HandOver(BTreeSet<u64>),
 }
 
 impl Membership {
@@ -58,25 +65,37 @@ impl Membership {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 
-    /// The leader's next step. A leader that leaves hands the group over first.
+    /// The leader's next step.
     pub fn next_step(&self, wanted: &Wanted, leader: u64) -> Option<Step> {
         if !self.is_settled() {
             return self.is_committed.then_some(Step::Finish);
         }
-        let mut missing = wanted.staying.clone();
-        missing.retain(|node, _| !self.has(*node));
+        let mut missing = wanted.members.clone();
+        missing.retain(|node, _| !self.has(*node) && !wanted.leaving.contains(node));
         if !missing.is_empty() {
             return Some(Step::AddLearners(missing));
         }
-        if !self.learners.is_disjoint(&wanted.leaving) {
-            return Some(Step::RemoveLearners(&self.learners & &wanted.leaving));
+        let mut unwanted = self.learners.clone();
+        unwanted.retain(|node| !wanted.members.contains_key(node));
+        if !unwanted.is_empty() {
+            return Some(Step::RemoveLearners(unwanted));
         }
-        let mut promoted = &(&self.learners & &self.level) - &wanted.unfit;
-        promoted.retain(|node| wanted.staying.contains_key(node));
-        let mut voters = &(&self.voters - &wanted.leaving) | &promoted;
-        voters.insert(leader);
-        let can_commit = 2 * voters.intersection(&self.level).count() > voters.len();
-        (voters != self.voters && can_commit).then_some(Step::SetVoters(voters))
+        let promoted = &(&(&self.learners & &self.level) & &wanted.voters) - &wanted.unfit;
+        let mut voters = &self.voters | &promoted;
+        let mut surplus: Vec<u64> =
+            voters.difference(&wanted.voters).copied().filter(|node| *node != leader).collect();
+        surplus.sort_by_key(|node| self.level.contains(node));
+        for node in surplus {
+            let is_gone = wanted.leaving.contains(&node) && !self.level.contains(&node);
+            if is_gone || voters.len() > wanted.voters.len() {
+                voters.remove(&node);
+            }
+        }
+        if voters == self.voters {
+            return (voters.len() > wanted.voters.len()).then(|| Step::HandOver(wanted.voters.clone()));
+        }
+        let able = voters.intersection(&self.level);
+        (2 * able.count() > voters.len()).then_some(Step::SetVoters(voters))
     }
 }
 
@@ -102,14 +121,21 @@ impl Group {
     }
 
     /// Takes a step, as the leader. One that fails may still take effect.
-    pub async fn change_members(&self, step: Step) -> Result<(), String> {
+    pub async fn change_members(&self, step: Step, peers: &Peers) -> Result<(), String> {
         let change = match step {
             Step::AddLearners(nodes) => ChangeMembers::AddNodes(nodes),
             Step::RemoveLearners(nodes) => ChangeMembers::RemoveNodes(nodes),
             Step::SetVoters(nodes) => ChangeMembers::ReplaceAllVoters(nodes),
+            Step::HandOver(nodes) => {
+                super::hand_over_to(self, peers, |node| nodes.contains(node)).await;
+                return Ok(());
+            }
             Step::Finish => ChangeMembers::AddVoterIds(BTreeSet::new()),
         };
-        let changed = tokio::time::timeout(STEP_TIMEOUT, self.raft().change_membership(change, false)).await;
+        // Every node needs group 0, with or without a vote.
+        let stay_learners = self.id() == 0;
+        let changed =
+            tokio::time::timeout(STEP_TIMEOUT, self.raft().change_membership(change, stay_learners)).await;
         changed.map_err(|late| late.to_string())?.map(drop).map_err(|error| error.to_string())
     }
 }
@@ -133,8 +159,8 @@ mod tests {
     }
 
     fn wanted(staying: &[u64], leaving: &[u64]) -> Wanted {
-        let staying = staying.iter().map(|node| (*node, Member::default())).collect();
-        Wanted { staying, leaving: set(leaving), unfit: BTreeSet::new() }
+        let members = staying.iter().map(|node| (*node, Member::default())).collect();
+        Wanted { members, voters: set(staying), leaving: set(leaving), unfit: BTreeSet::new() }
     }
 
     #[test]
@@ -142,7 +168,7 @@ mod tests {
         let two = wanted(&[1, 2], &[]);
         assert_eq!(
             group(&[1], &[], &[1]).next_step(&two, 1),
-            Some(Step::AddLearners(wanted(&[2], &[]).staying))
+            Some(Step::AddLearners(wanted(&[2], &[]).members))
         );
         assert_eq!(group(&[1], &[2], &[1]).next_step(&two, 1), None);
         let level = group(&[1], &[2], &[1, 2]);
@@ -155,11 +181,25 @@ mod tests {
     fn a_voter_stays_while_it_leads_or_the_majority_needs_it() {
         let without = wanted(&[1, 2], &[3]);
         assert_eq!(group(&[1, 2, 3], &[], &[1, 3]).next_step(&without, 1), None);
-        assert_eq!(group(&[1, 2, 3], &[], &[1, 2, 3]).next_step(&without, 3), None);
+        assert_eq!(
+            group(&[1, 2, 3], &[], &[1, 2, 3]).next_step(&without, 3),
+            Some(Step::HandOver(set(&[1, 2])))
+        );
         assert_eq!(
             group(&[1, 2, 3], &[], &[1, 2]).next_step(&without, 1),
             Some(Step::SetVoters(set(&[1, 2])))
         );
+    }
+
+    #[test]
+    fn a_replica_moves_without_a_moment_with_fewer() {
+        let step = |leaving: &[u64], level: &[u64]| {
+            group(&[1, 2, 3], &[4], level).next_step(&wanted(&[1, 2, 4], leaving), 1)
+        };
+        assert_eq!(step(&[3], &[1, 2, 3]), None);
+        assert_eq!(step(&[], &[1, 2]), None);
+        assert_eq!(step(&[3], &[1, 2]), Some(Step::SetVoters(set(&[1, 2]))));
+        assert_eq!(step(&[], &[1, 2, 3, 4]), Some(Step::SetVoters(set(&[1, 2, 4]))));
     }
 
     #[test]

@@ -24,9 +24,12 @@ pub(super) async fn purge(groups: Weak<Vec<Group>>, store: Weak<Store>, keep_ent
 
 async fn look(groups: &Arc<Vec<Group>>, store: &Store, keep_entries: u64) {
     let excess = store.log_excess();
+    let nodes = groups[0].members().len();
     for group in groups.iter() {
         let status = group.status();
-        let old = status.snapshot_index.saturating_sub(keep_entries);
+        // An observer that becomes a member needs a snapshot, and the library sends none while it has the first entry.
+        let first = u64::from(group.id() != 0 && status.voters.len() < nodes);
+        let old = status.snapshot_index.saturating_sub(keep_entries).max(first);
         let upto = excess.get(&group.id()).map_or(old, |excess| old.max(*excess));
         let asked = if upto > status.snapshot_index && status.applied_index > status.snapshot_index {
             // What it covers goes at the next look.

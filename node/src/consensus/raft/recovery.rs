@@ -203,7 +203,7 @@ impl<'a> Recovering<'a> {
             let all = || self.known.values().chain([&own]);
             let floor = all().map(|known| known.last).max().flatten();
             let greatest = all().map(|known| known.vote).max_by_key(wire::vote_order).unwrap_or(own.vote);
-            if self.promise(greatest, floor).await.is_none() {
+            if self.group.promise(greatest, floor).await.is_none() {
                 return;
             }
             self.group.set_trust(Trust::Above(floor));
@@ -219,13 +219,15 @@ impl<'a> Recovering<'a> {
         let reply = self.group.raft().pre_vote(question()).await.ok()?;
         Some(Known { vote: reply.vote, last: reply.last_log_id })
     }
+}
 
+impl Group {
     /// Makes a vote this member's own, on disk, as if it had been asked for it. Nobody counts it.
-    async fn promise(&self, vote: VoteOf<C>, last: Option<LogIdOf<C>>) -> Option<()> {
+    pub(super) async fn promise(&self, vote: VoteOf<C>, last: Option<LogIdOf<C>>) -> Option<()> {
         let mut request = VoteRequest::new(wire::uncommitted(&vote), last);
         // Whatever lease there is, it was given by a member that did not know what it did.
         request.leadership_transfer = true;
-        self.group.raft().vote(request).await.ok().map(drop)
+        self.raft().vote(request).await.ok().map(drop)
     }
 }
 

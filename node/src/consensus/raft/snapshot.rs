@@ -156,11 +156,15 @@ pub(super) async fn receive(
         "snapshot received"
     );
     let snapshot = SnapshotOf::<C, SnapshotData> { meta, snapshot: data };
+    let _rows_stay = group.rows_lock().read().await;
     let reply = group
         .raft()
         .install_full_snapshot(vote, snapshot)
         .await
         .map_err(|error| Status::unavailable(format!("the group has stopped: {error}")))?;
+    if reply.vote == vote && group.is_observer() {
+        return Err(Status::unavailable("the snapshot is older than this node's last notice"));
+    }
     Ok(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) })
 }
 

@@ -4,7 +4,8 @@
 //! "EVERBAK1" | header as JSON | key | value | key | value | ... | an empty key
 //! ```
 //!
-//! Each part but the first begins with its length, in four bytes, little-endian.
+//! Each part but the first begins with its length, in four bytes, little-endian. Keys and values are those of
+//! rows. In an incremental backup they are the places and the bytes of entries.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
@@ -13,6 +14,8 @@ use everlog_engine::base::time::Time;
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde::{Deserialize, Serialize};
 
+pub(super) const PREFIX: &str = "everlog-";
+pub(super) const SUFFIX: &str = ".backup";
 const MAGIC: &[u8; 8] = b"EVERBAK1";
 const DAMAGED: &str = "the backup is damaged or incomplete";
 
@@ -22,16 +25,43 @@ pub struct Header {
     pub form: u32,
     pub release: String,
     pub cluster_id: String,
-    pub shards: u64,
+    pub feature_level: u32,
     /// The moment of the cut.
     pub time: Time,
+    /// By shard.
+    pub ends: Vec<End>,
+    /// The name of the backup that an incremental one builds on.
+    pub base: Option<String>,
+}
+
+/// The last entry that a backup has of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct End {
+    pub index: u64,
+    /// None if it had left the log.
+    pub hash: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct EntryKey {
+    pub(super) shard: u16,
+    pub(super) index: u64,
+    pub(super) term: u64,
+}
+
+impl Header {
+    /// The name of its file.
+    pub fn name(&self) -> String {
+        format!("{PREFIX}{}{SUFFIX}", self.time.proto().to_string().replace([':', '-'], ""))
+    }
 }
 
 /// A backup that was read to its end.
 #[derive(Debug)]
 pub struct Summary {
     pub header: Header,
-    pub rows: u64,
+    /// Rows or entries.
+    pub records: u64,
 }
 
 pub(super) struct Writer<W: Write>(BufWriter<GzEncoder<W>>);
@@ -44,7 +74,7 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    pub(super) fn row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+    pub(super) fn record(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.part(key)?;
         self.part(value)
     }
@@ -70,8 +100,8 @@ impl<R: Read> Reader<R> {
         Ok((serde_json::from_slice(&reader.part()?).context(DAMAGED)?, reader))
     }
 
-    /// The next row. The rows can be trusted only when there is none: the checksum comes last.
-    pub(super) fn row(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+    /// The next record. The records can be trusted only when there is none: the checksum comes last.
+    pub(super) fn record(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let key = self.part()?;
         if key.is_empty() {
             ensure!(self.0.read(&mut [0]).context(DAMAGED)? == 0, DAMAGED);
@@ -92,11 +122,11 @@ impl<R: Read> Reader<R> {
 
 /// Reads a whole backup.
 pub fn verify(from: impl Read) -> Result<Summary> {
-    let ((header, mut reader), mut rows) = (Reader::new(from)?, 0);
-    while reader.row()?.is_some() {
-        rows += 1;
+    let ((header, mut reader), mut records) = (Reader::new(from)?, 0);
+    while reader.record()?.is_some() {
+        records += 1;
     }
-    Ok(Summary { header, rows })
+    Ok(Summary { header, records })
 }
 
 #[cfg(test)]
@@ -106,15 +136,22 @@ mod tests {
     type Content = (Header, Vec<(Vec<u8>, Vec<u8>)>);
 
     fn content() -> Content {
-        let header =
-            Header { form: 5, release: "1.2.3".into(), cluster_id: "id".into(), shards: 4, time: Time(7) };
+        let header = Header {
+            form: 5,
+            release: "1.2.3".into(),
+            cluster_id: "id".into(),
+            feature_level: 1,
+            ends: vec![End { index: 3, hash: Some(9) }],
+            base: None,
+            time: Time(7),
+        };
         (header, vec![(b"empty".into(), Vec::new()), (b"key".into(), b"value".into())])
     }
 
     fn written(is_finished: bool) -> Vec<u8> {
         let ((header, rows), mut bytes) = (content(), Vec::new());
         let mut writer = Writer::new(&mut bytes, &header).unwrap();
-        rows.iter().for_each(|(key, value)| writer.row(key, value).unwrap());
+        rows.iter().for_each(|(key, value)| writer.record(key, value).unwrap());
         if is_finished {
             writer.finish().unwrap()
         } else {
@@ -125,7 +162,7 @@ mod tests {
 
     fn read(bytes: &[u8]) -> Result<Content> {
         let (header, mut reader) = Reader::new(bytes)?;
-        Ok((header, std::iter::from_fn(|| reader.row().transpose()).collect::<Result<_>>()?))
+        Ok((header, std::iter::from_fn(|| reader.record().transpose()).collect::<Result<_>>()?))
     }
 
     #[test]

@@ -11,7 +11,8 @@ use futures::{FutureExt as _, future::BoxFuture};
 
 use super::{HandedOut, NodeMessage, NodeReply};
 use crate::shells::{
-    apart, ask, barrier, batches, cluster, deployments, history, list, members, messenger, nexus,
+    apart, ask, backup, barrier, batches, cluster, console, deployments, history, list, members, messenger,
+    nexus,
     router::{Place, Router},
     workers,
 };
@@ -125,8 +126,7 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                 Ok((counts, read_to)) => NodeReply::Counted { counts, read_to },
                 Err(reject) => NodeReply::Reject(reject),
             },
-            NodeMessage::History { run, read } => match history::read_here(router.tables(), &run, read).await
-            {
+            NodeMessage::History { run, read } => match history::read_here(router, &run, read) {
                 Ok(rows) => NodeReply::History(rows),
                 Err(reject) => NodeReply::Reject(reject),
             },
@@ -159,12 +159,7 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                     Err(reject) => NodeReply::Reject(reject),
                 }
             }
-            NodeMessage::Deployments { shard, namespace_id } => {
-                match deployments::list_shard(router, shard, &namespace_id).await {
-                    Ok(states) => NodeReply::Deployments(states),
-                    Err(reject) => NodeReply::Reject(reject),
-                }
-            }
+            NodeMessage::SetApart { shard } => NodeReply::SetApart(apart::of_shard(router, shard)),
             NodeMessage::QueueSeen { queue, version } => {
                 NodeReply::QueueSeen(deployments::seen_here(router, queue.key(), &version).await)
             }
@@ -190,10 +185,10 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
             }
             NodeMessage::Workers(asked) => NodeReply::Workers(workers::part_here(router, &asked)),
             NodeMessage::Nexus(dispatch) => NodeReply::Nexus(nexus::here(router, dispatch).await),
-            NodeMessage::ClusterBarrier => match cluster::barrier_here(router).await {
-                Ok(index) => NodeReply::Index(index),
-                Err(reject) => NodeReply::Reject(reject),
-            },
+            NodeMessage::Backup(asked) => {
+                backup::source::answer(router, asked).await.map_or_else(NodeReply::Reject, NodeReply::Backup)
+            }
+            NodeMessage::Overview => NodeReply::Overview(console::NodeOverview::here(router)),
         }
     }
     .boxed()

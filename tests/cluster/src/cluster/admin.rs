@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     process::Stdio,
     time::{Duration, Instant},
 };
@@ -14,19 +15,21 @@ use super::Cluster;
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 /// Replicas may be a few entries apart for a moment after the last write.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(15);
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Waits until all nodes have applied the same entries of every shard, and compares the hashes of what
+/// Waits until exactly its replicas have the same entries of every shard, and compares the hashes of what
 /// they made of them. Returns how many shards were compared.
 pub async fn compare_replicas(cluster: &Cluster) -> Result<usize> {
     let deadline = Instant::now() + CATCH_UP_LIMIT;
+    let (nodes, replicas) =
+        (cluster.members().count(), members(cluster).await?["replicas"].as_u64().unwrap_or(0) as usize);
     loop {
         let shards = hashes(cluster).await?;
         ensure!(!shards.is_empty(), "`everlog cluster hashes` shows no shards");
         let apart: Vec<u64> = shards
             .iter()
-            .filter(|(_, views)| !views.is_level(cluster.members().count()))
+            .filter(|(shard, views)| !views.is_level(if **shard == 0 { nodes } else { replicas.min(nodes) }))
             .map(|(id, _)| *id)
             .collect();
         for (shard, views) in &shards {
@@ -42,13 +45,65 @@ pub async fn compare_replicas(cluster: &Cluster) -> Result<usize> {
     }
 }
 
-/// Waits until the cluster lists as many members as the test has, and all of them are voters.
+pub async fn members(cluster: &Cluster) -> Result<Value> {
+    Ok(serde_json::from_str(&run(cluster, &["members", "--json"]).await?)?)
+}
+
+/// Removes the node of a machine by its name or number, and waits until it has stopped.
+pub async fn remove(cluster: &mut Cluster, id: usize, name: &str) -> Result<()> {
+    run(cluster, &["remove", name]).await?;
+    cluster.node(id).wait_ended(COMMAND_LIMIT)?;
+    cluster.node(id).has_left = true;
+    Ok(())
+}
+
+/// Starts a node on a new machine, and returns its place among the nodes.
+pub fn add(cluster: &mut Cluster, name: &str) -> Result<usize> {
+    let id = cluster.add_machine(&[&format!("name='{name}'")])?;
+    cluster.node(id).start()?;
+    Ok(id)
+}
+
+/// Lets machines that have left join again, with empty folders.
+pub async fn grow(cluster: &mut Cluster, ids: &[usize]) -> Result<()> {
+    for &id in ids {
+        cluster.let_join(id);
+        cluster.node(id).has_left = false;
+        cluster.node(id).start()?;
+    }
+    wait_voters(cluster).await?;
+    cluster.wait_ready().await
+}
+
+/// The backup is incremental if the folder has an earlier one.
+pub async fn back_up(cluster: &Cluster, through: usize, folder: &Path) -> Result<String> {
+    let peer = &cluster.nodes[through - 1].addresses.peer;
+    everlog(&["backup", "create", &folder.to_string_lossy(), "--incremental", "--peer", peer]).await
+}
+
+/// All nodes lose their disks, and the first one starts from the backup, with another number of shards.
+pub async fn restore(cluster: &mut Cluster, backup: &Path) -> Result<()> {
+    for node in &mut cluster.nodes {
+        node.lose_disk()?;
+        node.has_left = node.id > 1;
+    }
+    let (first, backup) = (cluster.node(1), backup.to_string_lossy());
+    first.arguments =
+        ["--set=peers=[]", "--set=bootstrap_expect=0", "--set=raft.shards=5"].map(str::to_owned).into();
+    first.offline(&["restore", &backup]).await?;
+    refused(first.offline(&["restore", &backup]).await, "is not empty")?;
+    first.start()?;
+    cluster.wait_ready().await
+}
+
+/// Waits until the cluster lists as many voters as the test has members, and all shards are in their places.
 pub async fn wait_voters(cluster: &Cluster) -> Result<()> {
     let deadline = Instant::now() + COMMAND_LIMIT;
     loop {
-        let answer: Value = serde_json::from_str(&run(cluster, &["members", "--json"]).await?)?;
+        let answer = members(cluster).await?;
         let members = answer["members"].as_array().context("no members")?;
-        if members.len() == cluster.members().count()
+        if answer["moving"] == 0
+            && members.len() == cluster.members().count()
             && members.iter().all(|member| member["state"] == "voter")
         {
             return Ok(());
@@ -119,8 +174,11 @@ pub async fn run(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 
 /// Runs any command of the binary, and returns what it says.
 pub async fn everlog(arguments: &[&str]) -> Result<String> {
-    let command =
-        Command::new(super::binary()?).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
+    run_binary(&super::binary()?, arguments).await
+}
+
+pub(super) async fn run_binary(binary: &Path, arguments: &[&str]) -> Result<String> {
+    let command = Command::new(binary).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
     let output = tokio::time::timeout(COMMAND_LIMIT, command).await.context("the command does not end")??;
     let (said, wrong) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "everlog {}: {said}{wrong}", arguments.join(" "));

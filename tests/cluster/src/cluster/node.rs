@@ -31,7 +31,7 @@ pub struct Node {
     /// It is not waited for, asked or compared any more.
     pub has_left: bool,
     data_dir: PathBuf,
-    binary: PathBuf,
+    pub binary: PathBuf,
     process: Option<Child>,
     /// A library that makes its machine sick, see `machine.c`.
     machine: Option<PathBuf>,
@@ -66,12 +66,7 @@ impl Node {
     }
 
     /// Puts the data elsewhere. To be called before the first start.
-    pub(super) fn put_data_in(
-        &mut self,
-        folder: &Path,
-        members: &[Addresses],
-        settings: &[&str],
-    ) -> Result<()> {
+    pub fn put_data_in(&mut self, folder: &Path, members: &[Addresses], settings: &[&str]) -> Result<()> {
         self.data_dir = folder.join(format!("data-{}", self.id));
         Ok(fs::write(self.config_file(), config(self, members, settings)?)?)
     }
@@ -101,6 +96,22 @@ impl Node {
 
     pub fn data_dir(&self) -> PathBuf {
         self.data_dir.clone()
+    }
+
+    /// The process is killed, and its data folder is gone.
+    pub fn lose_disk(&mut self) -> Result<()> {
+        self.kill();
+        if self.data_dir.exists() {
+            fs::remove_dir_all(&self.data_dir)?;
+        }
+        Ok(())
+    }
+
+    /// Runs a command that takes the options of this node.
+    pub async fn offline(&self, command: &[&str]) -> Result<String> {
+        let config = format!("--config={}", self.config_file().display());
+        let options: Vec<&str> = self.arguments.iter().chain([&config]).map(String::as_str).collect();
+        super::admin::run_binary(&self.binary, &[command, &options].concat()).await
     }
 
     pub fn start(&mut self) -> Result<()> {

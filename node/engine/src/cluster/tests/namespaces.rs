@@ -54,15 +54,15 @@ fn namespaces_are_registered() {
             register l
               InvalidArgument("Namespace info size exceeds limit.")
             register orders
-              namespace orders Registered aeaf52fe-be70-4064-a503-35343ae6a84c "All orders" "o@example.com" {"team": "a"} keep 86400s, bad [], attributes 0 [], settings {}
+              namespace orders Registered aeaf52fe-be70-4064-a503-35343ae6a84c "All orders" "o@example.com" {"team": "a"} keep 86400s, bad [], attributes 0 []
             register orders
               NamespaceAlreadyExists("Namespace \"orders\" already exists")
             register temporal-system
               NamespaceAlreadyExists("Namespace \"temporal-system\" already exists")
             register xxxxxxxxxxxxxxxxxxxx
-              namespace xxxxxxxxxxxxxxxxxxxx Registered 943ff9fc-99de-4f03-a51e-8bac71646580 "" "" {} keep 86400s, bad [], attributes 0 [], settings {}
+              namespace xxxxxxxxxxxxxxxxxxxx Registered 943ff9fc-99de-4f03-a51e-8bac71646580 "" "" {} keep 86400s, bad [], attributes 0 []
             register an odd näme
-              namespace an odd näme Registered c4ca37b7-f8ad-4aff-827c-80c67ab713ed "" "" {} keep 3600s, bad [], attributes 0 [], settings {}
+              namespace an odd näme Registered c4ca37b7-f8ad-4aff-827c-80c67ab713ed "" "" {} keep 3600s, bad [], attributes 0 []
         "#]],
     );
 }
@@ -120,19 +120,19 @@ fn namespaces_are_updated() {
             update nope
               NamespaceNotFound { namespace: "nope" }
             update orders
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1"} keep 604800s, bad [], attributes 0 [], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1"} keep 604800s, bad [], attributes 0 []
             update orders
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 604800s, bad [], attributes 0 [], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 604800s, bad [], attributes 0 []
             update orders
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad [], attributes 0 [], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad [], attributes 0 []
             update orders
               InvalidArgument("A valid retention period is not set on request.")
             update orders
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad ["sum"], attributes 0 [], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad ["sum"], attributes 0 []
             update orders
               InvalidArgument("Bad binary checksum other doesn't exists.")
             update orders
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad [], attributes 0 [], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad [], attributes 0 []
             update orders
               InvalidArgument("global namespace is not enabled on this cluster, cannot update global namespace or promote local namespace: orders")
             update orders
@@ -142,11 +142,11 @@ fn namespaces_are_updated() {
             update orders
               InvalidArgument("Invalid namespace state update.")
             update orders
-              namespace orders Deprecated 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad [], attributes 0 [], settings {}
+              namespace orders Deprecated 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad [], attributes 0 []
             update orders
               InvalidArgument("Invalid namespace state update.")
             update orders
-              namespace orders Deleted 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad [], attributes 0 [], settings {}
+              namespace orders Deleted 11111111-2222-4333-8444-555555555555 "d" "e" {"a": "1", "b": "2"} keep 7200s, bad [], attributes 0 []
             update orders
               InvalidArgument("Invalid namespace state update.")
         "#]],
@@ -181,7 +181,7 @@ fn a_deleted_namespace_frees_its_name() {
         ],
         expect![[r#"
             DeprecateNamespace { name: "orders" }
-              namespace orders Deprecated 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 0 [], settings {}
+              namespace orders Deprecated 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 0 []
             DeprecateNamespace { name: "orders" }
             DeleteNamespace { name: "", id: "", delay: None }
               InvalidArgument("Namespace not set on request.")
@@ -196,13 +196,13 @@ fn a_deleted_namespace_frees_its_name() {
             PurgeNamespace { id: "11111111-2222-4333-8444-555555555555" }
               FailedPrecondition("namespace orders is not deleted")
             register orders-deleted-11111
-              namespace orders-deleted-11111 Registered 9e5651b0-ef95-4636-9b17-110ea91b60da "" "" {} keep 86400s, bad [], attributes 0 [], settings {}
+              namespace orders-deleted-11111 Registered 9e5651b0-ef95-4636-9b17-110ea91b60da "" "" {} keep 86400s, bad [], attributes 0 []
             DeleteNamespace { name: "orders", id: "", delay: None }
-              namespace orders-deleted-11111 Deleted 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 0 [], settings {}
+              namespace orders-deleted-11111 Deleted 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 0 []
               NamespacePurgeDue { id: "11111111-2222-4333-8444-555555555555", at: Time(10000000000) }
             DeleteNamespace { name: "", id: "11111111-2222-4333-8444-555555555555", delay: None }
             register orders
-              namespace orders Registered 50f5647d-2380-409d-84c2-dd2dd4781f76 "" "" {} keep 86400s, bad [], attributes 0 [], settings {}
+              namespace orders Registered 50f5647d-2380-409d-84c2-dd2dd4781f76 "" "" {} keep 86400s, bad [], attributes 0 []
             PurgeNamespace { id: "11111111-2222-4333-8444-555555555555" }
               NamespacePurged { id: "11111111-2222-4333-8444-555555555555" }
             PurgeNamespace { id: "11111111-2222-4333-8444-555555555555" }
@@ -266,11 +266,11 @@ fn search_attributes_are_added_and_removed() {
             AddSearchAttributes { namespace: "orders", attributes: {} }
               InvalidArgument("SearchAttributes are not set on request.")
             AddSearchAttributes { namespace: "orders", attributes: {"Amount": 4, "Customer": 2} }
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 2 [Amount=Double01 Customer=Keyword01], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 2 [Amount=Double01 Customer=Keyword01]
             AddSearchAttributes { namespace: "orders", attributes: {"Customer": 2} }
             AddSearchAttributes { namespace: "orders", attributes: {"Customer": 3} }
             AddSearchAttributes { namespace: "orders", attributes: {"Region": 2} }
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 3 [Amount=Double01 Customer=Keyword01 Region=Keyword02], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 3 [Amount=Double01 Customer=Keyword01 Region=Keyword02]
             AddSearchAttributes { namespace: "orders", attributes: {"X": 0} }
               InvalidArgument("Unknown search attribute type: 0.")
             AddSearchAttributes { namespace: "orders", attributes: {"X": 99} }
@@ -291,9 +291,9 @@ fn search_attributes_are_added_and_removed() {
             RemoveSearchAttributes { namespace: "orders", attributes: ["WorkflowId"] }
               InvalidArgument("Unable to remove non-custom search attributes: WorkflowId.")
             RemoveSearchAttributes { namespace: "orders", attributes: ["Customer"] }
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 2 [Amount=Double01 Region=Keyword02], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 2 [Amount=Double01 Region=Keyword02]
             AddSearchAttributes { namespace: "orders", attributes: {"Again": 2} }
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 3 [Again=Keyword01 Amount=Double01 Region=Keyword02], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 3 [Again=Keyword01 Amount=Double01 Region=Keyword02]
             update orders
               InvalidArgument("Custom search attribute field name already allocated.")
             update orders
@@ -303,11 +303,11 @@ fn search_attributes_are_added_and_removed() {
             update orders
               InvalidArgument("Search attribute field Keyword00 is not defined.")
             update orders
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 4 [Again=Keyword01 Amount=Double01 New=KeywordList05 Region=Keyword02], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 4 [Again=Keyword01 Amount=Double01 New=KeywordList05 Region=Keyword02]
             update orders
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 3 [Amount=Double01 New=KeywordList05 Region=Keyword02], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 3 [Amount=Double01 New=KeywordList05 Region=Keyword02]
             add 99 attributes to orders
-              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 102 [Amount=Double01 B0=Bool01 B1=Bool02 B10=Bool03], settings {}
+              namespace orders Registered 11111111-2222-4333-8444-555555555555 "" "" {} keep 604800s, bad [], attributes 102 [Amount=Double01 B0=Bool01 B1=Bool02 B10=Bool03]
             AddSearchAttributes { namespace: "orders", attributes: {"OneMore": 5} }
               InvalidArgument("Unable to create search attributes: cannot have more than 99 search attribute of type Bool.")
             AddSearchAttributes { namespace: "orders", attributes: {"AndMore": 5, "OneMore": 5} }

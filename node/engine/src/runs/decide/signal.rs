@@ -68,6 +68,10 @@ pub fn add(turn: &mut Turn<'_>, request: &SignalWorkflowExecutionRequest, sender
     if !request.request_id.is_empty() {
         turn.record(Record::SignalRequest(request.request_id.clone()));
     }
+    #[cfg(feature = "next-release")]
+    if turn.stamp.limits.feature_level >= 2 {
+        turn.record(Record::SignalBytes(prost::Message::encoded_len(request) as u64));
+    }
     let attributes =
         Attributes::WorkflowExecutionSignaledEventAttributes(WorkflowExecutionSignaledEventAttributes {
             signal_name: request.signal_name.clone(),

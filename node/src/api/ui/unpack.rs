@@ -1,0 +1,75 @@
+//! Gets the files of the Web UI out of the `temporal` program, which carries them and hands them out only as a server.
+//!
+//! The page is fetched, then all that it names, until nothing new is named.
+
+use std::{collections::BTreeSet, path::Path, process::Stdio, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use reqwest::{Client, Url};
+
+use super::assets::{INDEX, UNKNOWN_TYPE, content_type};
+
+/// Files that browsers ask for by themselves, or that scripts name in parts.
+const KNOWN: [&str; 6] =
+    [INDEX, "_app/version.json", "favicon.ico", "site.webmanifest", "logo192.png", "logo512.png"];
+const TIMEOUT: Duration = Duration::from_secs(120);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Fills the folder, unless it is there.
+pub async fn unpack(folder: std::path::PathBuf) {
+    if !folder.exists() {
+        match tokio::time::timeout(TIMEOUT, fill(&folder)).await.unwrap_or_else(|late| Err(late.into())) {
+            Ok(()) => tracing::info!(folder = %folder.display(), "the Web UI is unpacked"),
+            Err(error) => {
+                tracing::warn!("there is no Web UI, only the cluster's page at /everlog: {error:#}")
+            }
+        }
+    }
+}
+
+async fn fill(folder: &Path) -> Result<()> {
+    let free = || std::net::TcpListener::bind("127.0.0.1:0")?.local_addr().map(|it| it.port().to_string());
+    let (port, ui_port) = (free()?, free()?);
+    let mut command = tokio::process::Command::new("temporal");
+    command.args(["server", "start-dev", "--ip", "127.0.0.1", "--port", &port, "--ui-port", &ui_port]);
+    let started =
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn();
+    let mut server =
+        started.context("install the `temporal` program and start the node again, or set `ui.assets`")?;
+    crate::base::prepare_tls();
+    let client = Client::builder().no_proxy().tls_certs_only([]).build()?;
+    let root: Url = format!("http://127.0.0.1:{ui_port}/").parse()?;
+    while client.get(root.clone()).send().await.is_err() {
+        ensure!(server.try_wait()?.is_none(), "`temporal server start-dev` has ended");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    let fresh = tempfile::tempdir_in(folder.parent().unwrap_or(folder))?;
+    let (mut waiting, mut seen) =
+        (Vec::from_iter(KNOWN.iter().flat_map(|name| root.join(name))), BTreeSet::new());
+    while let Some(url) = waiting.pop() {
+        if url.origin() != root.origin() || !seen.insert(url.clone()) {
+            continue;
+        }
+        let (name, answer) = (url.path().trim_start_matches('/'), client.get(url.clone()).send().await?);
+        // The server answers with its page for a file that it does not have.
+        let is_page =
+            answer.headers().get("content-type").is_some_and(|it| it.as_bytes().starts_with(b"text/html"));
+        if answer.status().is_success() && is_page == (name == INDEX) {
+            let (bytes, path) = (answer.bytes().await?, fresh.path().join(name));
+            tokio::fs::create_dir_all(path.parent().unwrap_or(&path)).await?;
+            tokio::fs::write(path, &bytes).await?;
+            for named in names(str::from_utf8(&bytes).unwrap_or_default()) {
+                waiting.extend([url.join(named), root.join(named)].into_iter().flatten());
+            }
+        }
+    }
+    ensure!(fresh.path().join(INDEX).exists(), "the `temporal` program has no Web UI");
+    Ok(tokio::fs::rename(fresh.path(), folder).await?)
+}
+
+/// All that looks like the path of a file in a script, a style or a page.
+fn names(text: &str) -> impl Iterator<Item = &str> {
+    let is_path = |name: &&str| name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_@./-".contains(&it));
+    let pieces = text.split(['"', '\'', '`', '(', ')', '?', '#']).filter(is_path);
+    pieces.filter(|name| name.contains('.') && !name.ends_with(".map") && content_type(name) != UNKNOWN_TYPE)
+}

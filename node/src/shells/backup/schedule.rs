@@ -1,0 +1,91 @@
+//! The backups that a cluster makes by itself. The leader of shard 0 makes them, and the target says when one is due.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use anyhow::{Result, ensure};
+use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
+use tokio::{runtime::Handle, task::spawn_blocking, time::sleep};
+
+use super::{BackupStatus, Cut, file::Header, target::Target};
+use crate::{
+    base::config,
+    shells::{cluster::CLUSTER_SHARD, router::Router},
+};
+
+const FIRST_LOOK_AFTER: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_secs(30);
+/// A backup that failed is tried again after so long, at the latest.
+const RETRY_AFTER: Duration = Duration::from_secs(300);
+
+/// Makes the configured backups for ever.
+pub async fn keep_making(router: Router, config: config::Backup, mut target: Target) {
+    let (metrics, every_seconds) = (router.metrics(), config.every_seconds);
+    let last =
+        metrics.add("backup_last_success_timestamp_seconds", "Time of the newest backup", <Gauge>::default());
+    let failures =
+        metrics.add("everlog_backups_failed", "Scheduled backups that failed", <Counter>::default());
+    metrics
+        .add("backup_interval_seconds", "Time between two backups", <Gauge>::default())
+        .set(every_seconds as i64);
+    *router.backups().status() =
+        BackupStatus { target: config.target.clone(), every_seconds, ..Default::default() };
+    let mut pause = FIRST_LOOK_AFTER;
+    loop {
+        sleep(pause.min(Duration::from_secs(every_seconds))).await;
+        let (router_there, config_there) = (router.clone(), config.clone());
+        let look = move || (make(&router_there, &config_there, &mut target, false), target);
+        let made;
+        (made, target) = match spawn_blocking(look).await.map_err(|ended| ended.try_into_panic()) {
+            Ok(looked) => looked,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Err(_stopping)) => return,
+        };
+        pause = if made.is_ok() { LOOK_EVERY } else { RETRY_AFTER };
+        let mut status = router.backups().status();
+        last.set(status.newest.unwrap_or_default());
+        status.error = made.err().map(|error| format!("{error:#}"));
+        if let Some(error) = &status.error {
+            failures.inc();
+            tracing::error!(to = config.target, "no backup was made: {error}");
+        }
+    }
+}
+
+/// Makes one of them now.
+pub async fn make_now(router: Router, config: config::Backup) -> Result<()> {
+    ensure!(!config.target.is_empty(), "set `backup.target`, or run `everlog backup create`");
+    spawn_blocking(move || make(&router, &config, &mut Target::new(&config.target)?, true)).await?
+}
+
+fn make(router: &Router, config: &config::Backup, target: &mut Target, is_wanted: bool) -> Result<()> {
+    let mut ours = target.of_cluster(router.peers().identity().cluster_id().unwrap_or_default())?;
+    let now = router.clock().time();
+    // A backup from the future, made under a wrong clock, must neither put off nor push out the others.
+    ours.retain(|header| header.time <= now + Duration::from_secs(1));
+    let newest = ours.iter().rev().find_map(|it| Some((it, target.chain(&it.name()).ok()?.len())));
+    router.backups().status().newest = newest.map(|(header, _)| header.time.proto().seconds);
+    let is_due = newest.is_none_or(|(header, _)| now.since(header.time).as_secs() >= config.every_seconds);
+    if !(is_wanted || (is_due && router.leads(CLUSTER_SHARD))) {
+        return Ok(());
+    }
+    let base = newest.filter(|(_, chain)| *chain <= config.increments_max).map(|(header, _)| header);
+    let (cut, _turn) = Handle::current().block_on(Cut::make(router, base))?;
+    let header = target.save(|file| Ok(cut.write(file)?))?.header;
+    tracing::info!(name = header.name(), base = header.base, "a backup was made");
+    router.backups().status().newest = Some(header.time.proto().seconds);
+    ours.push(header);
+    expired(&ours, config.keep).iter().try_for_each(|name| target.remove(name))
+}
+
+/// The backups that the last `keep` do not need, the newest first: those that are left at any moment are whole.
+fn expired(backups: &[Header], keep: usize) -> Vec<String> {
+    let (mut needed, mut expired) = (BTreeSet::new(), Vec::new());
+    for (age, header) in backups.iter().rev().enumerate() {
+        if age < keep || needed.contains(&header.name()) {
+            needed.extend(header.base.clone());
+        } else {
+            expired.push(header.name());
+        }
+    }
+    expired
+}

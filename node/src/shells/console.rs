@@ -1,0 +1,107 @@
+//! The cluster's own page, at `/everlog` on the port of the Web UI: one file, the JSON that it shows, and its actions.
+
+use std::time::Duration;
+
+use axum::{
+    extract::{Path, State},
+    response::{Html, IntoResponse},
+    routing::{get, post},
+};
+use everlog_engine::cluster::Member;
+use everlog_proto::cluster::{StatusRequest, admin_server::Admin as _};
+use http::{HeaderMap, StatusCode, header};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{
+    api::status::of_reject,
+    host::{Node, admin},
+    shells::{
+        backup::{BackupStatus, schedule},
+        members::{self, MemberRequest},
+        messages::{self, NodeMessage, NodeReply},
+        router::Router,
+    },
+};
+
+/// A browser sends this header for no page of another site.
+const ACTION_HEADER: &str = "x-everlog-action";
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The things that only the shells of a node know.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodeOverview {
+    pub backup: BackupStatus,
+    /// Namespace, queue, and the tasks that wait there.
+    without_workers: Vec<(String, String, u64)>,
+    /// How far the machine's clock is ahead of the cluster's time.
+    clock_ahead_ms: i64,
+}
+
+impl NodeOverview {
+    pub fn here(router: &Router) -> NodeOverview {
+        NodeOverview {
+            backup: router.backups().status().clone(),
+            without_workers: router.work_metrics().without_workers().clone(),
+            clock_ahead_ms: (router.clock().machine_time().0 - router.clock().time().0) / 1_000_000,
+        }
+    }
+}
+
+pub fn routes(router: Router, node: Node) -> axum::Router {
+    let page = ([(header::X_FRAME_OPTIONS, "DENY")], Html(include_str!("console.html")));
+    axum::Router::new()
+        .route("/everlog", get(page))
+        .route("/everlog/cluster", get(cluster))
+        .route("/everlog/{action}/{node}", post(act))
+        .with_state((router, node))
+}
+
+async fn cluster(State((router, node)): State<(Router, Node)>) -> impl IntoResponse {
+    let cluster = router.cluster().borrow().clone();
+    let nodes =
+        futures::future::join_all(cluster.active_members().map(|it| member(&router, &node, it))).await;
+    let shown = json!({
+        "id": node.identity.cluster_id(), "me": router.me(), "now": router.clock().time().proto().seconds,
+        "feature_level": cluster.feature_level, "placement": cluster.placement, "nodes": nodes,
+    });
+    ([(header::CONTENT_TYPE, "application/json")], shown.to_string())
+}
+
+async fn member(router: &Router, node: &Node, Member { info, state, .. }: &Member) -> Value {
+    let status = match info.id == router.me() {
+        true => {
+            node.admin.status(tonic::Request::new(StatusRequest {})).await.map(tonic::Response::into_inner)
+        }
+        false => router.peers().status(info.id).await,
+    };
+    let overview = match messages::send_to_within(router, info.id, NodeMessage::Overview, NODE_TIMEOUT).await
+    {
+        Ok(NodeReply::Overview(overview)) => Some(overview),
+        _ => None,
+    };
+    let status = status.ok().as_ref().map(admin::status_json);
+    json!({ "info": info, "state": members::state_name(*state), "status": status, "overview": overview })
+}
+
+async fn act(
+    State((router, node)): State<(Router, Node)>,
+    Path((action, member)): Path<(String, u64)>,
+    headers: HeaderMap,
+) -> Result<(), (StatusCode, String)> {
+    if !headers.contains_key(ACTION_HEADER) {
+        return Err((StatusCode::FORBIDDEN, format!("the header {ACTION_HEADER} is missing")));
+    }
+    let request = match &*action {
+        "drain" => MemberRequest::Drain(member),
+        "resume" => MemberRequest::Resume(member),
+        "remove" => MemberRequest::Remove(member),
+        "backup" => {
+            let made = schedule::make_now(router, node.config.backup.clone()).await;
+            return made.map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")));
+        }
+        _ => return Err((StatusCode::NOT_FOUND, "there is no such action".to_owned())),
+    };
+    let answer = members::answer(&router, request).await;
+    answer.map(drop).map_err(|reject| (StatusCode::CONFLICT, of_reject(reject).message().to_owned()))
+}
