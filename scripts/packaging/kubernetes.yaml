@@ -1,0 +1,168 @@
+# Three nodes. Name your image below, apply the file, and form the cluster once:
+#
+#     kubectl exec everlog-0 -- everlog cluster init
+#
+# No pod does that by itself: it cannot tell the first day from the day when all volumes are lost.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: everlog
+data:
+  # Do not add pods here when you scale.
+  founders: |
+    [
+        { id = 1, peer = "everlog-0.everlog-peers:7333", api = "everlog-0.everlog-peers:7233" },
+        { id = 2, peer = "everlog-1.everlog-peers:7333", api = "everlog-1.everlog-peers:7233" },
+        { id = 3, peer = "everlog-2.everlog-peers:7333", api = "everlog-2.everlog-peers:7233" },
+    ]
+  everlog.toml: |
+    # The node sets flags that only an owner may set, and the top of the volume belongs to root.
+    data_dir = "/var/lib/everlog/data"
+    insecure = true
+    api.listen = "0.0.0.0:7233"
+    peer.listen = "0.0.0.0:7333"
+    metrics.listen = "0.0.0.0:7433"
+    log.format = "json"
+  # With an empty volume, a founder recovers under its number, and a later pod replaces the dead node of its name.
+  start: |
+    set -eu
+    server="everlog server --config /etc/everlog/everlog.toml --name $POD"
+    ordinal=${POD##*-}
+    if [ "$ordinal" -lt 3 ]; then
+        exec $server --node-id $((ordinal + 1)) --set "peers=$(cat /etc/everlog/founders)"
+    fi
+    exec $server --join everlog-0.everlog-peers:7333,everlog-1.everlog-peers:7333,everlog-2.everlog-peers:7333 \
+        --set "peer.advertise=$POD.everlog-peers:7333" --set "api.advertise=$POD.everlog-peers:7233"
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: everlog
+spec:
+  replicas: 3
+  serviceName: everlog-peers
+  # No pod gets ready alone.
+  podManagementPolicy: Parallel
+  # A change reaches a pod when you delete it, so that versions do not mix by accident.
+  updateStrategy: { type: OnDelete }
+  selector:
+    matchLabels: { app: everlog }
+  template:
+    metadata:
+      labels: { app: everlog }
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 7233
+        runAsGroup: 7233
+        fsGroup: 7233
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app: everlog }
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          # DoNotSchedule insists, and needs a zone on every machine.
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app: everlog }
+      containers:
+        - name: everlog
+          image: everlog:0.1.0
+          command: [sh, /etc/everlog/start]
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: { fieldPath: metadata.name }
+          ports:
+            - { name: api, containerPort: 7233 }
+            - { name: peer, containerPort: 7333 }
+            - { name: metrics, containerPort: 7433 }
+          # A pod that waits to join has no open port.
+          startupProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: { path: /livez, port: metrics }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # Three failures outlast an election, during which no pod is ready.
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 2
+            failureThreshold: 3
+          resources:
+            requests: { cpu: "1", memory: 1Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/everlog }
+            - { name: config, mountPath: /etc/everlog, readOnly: true }
+      volumes:
+        - name: config
+          configMap: { name: everlog }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 20Gi }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: everlog-peers
+spec:
+  clusterIP: None
+  # Nodes must find each other to get ready.
+  publishNotReadyAddresses: true
+  selector: { app: everlog }
+  ports:
+    - { name: peer, port: 7333 }
+    - { name: metrics, port: 7433 }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: everlog
+spec:
+  selector: { app: everlog }
+  ports:
+    - { name: api, port: 7233, appProtocol: kubernetes.io/h2c }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: everlog
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: everlog }
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: everlog
+spec:
+  podSelector:
+    matchLabels: { app: everlog }
+  policyTypes: [Ingress]
+  ingress:
+    # Whoever reaches the peer port is a node and an operator.
+    - ports: [{ port: 7333 }]
+      from:
+        - podSelector:
+            matchLabels: { app: everlog }
+    # Add a `from` to admit only your clients and your monitoring.
+    - ports: [{ port: 7233 }, { port: 7433 }]
