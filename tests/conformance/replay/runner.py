@@ -34,7 +34,7 @@ def run(_judge, subject, options, report):
     programs = {
         "everlog": [cargo.beside_server(options, "everlog-cross-replay")],
         "python": [sys.executable, str(pathlib.Path(__file__).with_name("python.py"))],
-        "rust": [rust.program().path()],
+        "rust": [rust.program().path],
     }
     limit = SECONDS_MAX * options.timeout_scale
     with tempfile.TemporaryDirectory(prefix="conformance-replay-") as folder:

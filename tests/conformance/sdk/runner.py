@@ -12,7 +12,6 @@ from harness.servers import die_with_parent
 
 from . import python, rust, subjects, typescript
 
-# Rust is the last one, since it may still be compiling.
 LANGUAGES = (python, typescript, rust)
 # Each batch is a process that loads an SDK: more at a time only slows all down.
 JOBS_MAX = 6
@@ -20,12 +19,13 @@ LINES_SHOWN_MAX = 20
 
 
 def prepare():
-    """Begins what takes long, before the other parts run."""
+    """Compiles before any server starts: beside a compiler, cases miss their times."""
     rust.program()
 
 
 def run(_judge, subject, options, report):
-    chosen = (batch for language in LANGUAGES for batch in language.batches(is_chosen(options)))
+    # All are made before the first one runs: making them installs and bundles, which would stall it.
+    chosen = [batch for language in LANGUAGES for batch in language.batches(is_chosen(options))]
     for result in subjects.check() if options.only is None else ():
         report.add(result)
     nonce = secrets.token_hex(3)

@@ -16,13 +16,13 @@ SUBJECT_SECONDS_MAX = 300
 
 @functools.cache
 def program():
-    """Begins to build the program; on a machine that has not done so before it takes minutes."""
+    """Builds the program; on a machine that has not done so before it takes minutes."""
     return cargo.Program(FOLDER)
 
 
 def batches(chosen):
     """A batch for each subject that has a case whose name is chosen."""
-    path = program().path()
+    path = program().path
     # Workflows and activities panic on purpose.
     env = dict(os.environ, RUST_BACKTRACE="0")
     for subject, cases in subjects(path).items():
