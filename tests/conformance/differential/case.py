@@ -19,6 +19,10 @@ CALL_SECONDS = 15
 WAIT_SECONDS_MAX = 30
 POLL_EVERY_SECONDS = 0.05
 CHAIN_RUNS_MAX = 20
+# Seconds of a timer, time-out or back-off that must outlast the next few calls, even if the machine stalls.
+AMPLE = 3
+SETTLE_ROUNDS = 5
+SETTLE_ROUND_SECONDS = 0.1
 STAGE = "UPDATE_WORKFLOW_EXECUTION_LIFECYCLE_STAGE_"
 
 SCRIPTS = []
@@ -32,15 +36,16 @@ class Script:
     seconds: float  # How long it takes, roughly; only for the order of running.
     by_default: bool  # Against servers with nothing switched on.
     lowered: bool  # Against servers with the limits of `lowered.py`.
+    heavy: bool  # Megabytes, or thousands of things: it would stall the others, so it runs after them.
 
 
-def script(function=None, *, seconds=1.0, by_default=False, lowered=False):
+def script(function=None, *, seconds=1.0, by_default=False, lowered=False, heavy=False):
     """Registers a script. Its docstring says what it shows."""
 
     def register(function):
         area = function.__module__.rpartition(".")[2]
         name = f"differential/{area}.{function.__name__}"
-        SCRIPTS.append(Script(name, function.__doc__, function, seconds, by_default, lowered))
+        SCRIPTS.append(Script(name, function.__doc__, function, seconds, by_default, lowered, heavy))
         return function
 
     return register(function) if function else register
@@ -122,6 +127,18 @@ class Case:
         """For showing that something does *not* happen; never for waiting until it does."""
         time.sleep(seconds)
 
+    def settle(self):
+        """Lets something arrive of which no call tells: a query, a long poll, a buffered event.
+
+        It counts answers of the server, not time: a stall uses up a whole sleep, but only one of the rounds.
+        """
+        for _ in range(SETTLE_ROUNDS):
+            time.sleep(SETTLE_ROUND_SECONDS)
+            try:
+                self.quiet("DescribeWorkflowExecution", execution={"workflow_id": self.id})
+            except wire.Failure:
+                pass  # That there is no such workflow is an answer too.
+
     def until(self, condition, what):
         """Waits until a condition holds; failing to is the end of the script."""
         deadline = time.monotonic() + WAIT_SECONDS_MAX * self.timeout_scale
@@ -164,6 +181,10 @@ class Case:
         """The pending activities as a list, unrecorded."""
         execution = {"workflow_id": self.named(workflow_id)}
         return self.quiet("DescribeWorkflowExecution", execution=execution).pending_activities
+
+    def pending_children(self):
+        """The children of whose end the workflow has not heard, even in its buffer; unrecorded."""
+        return self.quiet("DescribeWorkflowExecution", execution={"workflow_id": self.id}).pending_children
 
     def is_running(self, workflow_id=None):
         execution = {"workflow_id": self.named(workflow_id)}

@@ -21,6 +21,8 @@ from .case import SCRIPTS, Case
 DIFF_LINES_MAX = 120
 DIFF_CONTEXT_LINES = 6
 COMMON_LINES_MAX = 60
+# More heavy scripts at a time are no faster, and make each other's tasks time out.
+HEAVY_JOBS_MAX = 4
 # Some answers of the real server depend on how far its own background work has come, and some are to a repetition of
 # its own: a change of a deployment that takes it long has then replaced what it has just set.
 JUDGE_ASKED_AGAIN_MAX = 2
@@ -47,22 +49,33 @@ def run(judge, subject, options, report, lowered=False):
     # both, and need no normalising.
     nonce = secrets.token_hex(3)
     pairs = {False: [wire.Connection(s.addresses, s.http) for s in (judge, subject)]}
-    executor = concurrent.futures.ThreadPoolExecutor(options.jobs)
     stack = contextlib.ExitStack()
     try:
         if any(s.by_default for s in ordered):
             plain = [stack.enter_context(s.by_default()) for s in (judge, subject)]
             pairs[True] = [wire.Connection(s.addresses, s.http) for s in plain]
-        jobs = [executor.submit(compare, s, pairs[s.by_default], nonce, options) for s in ordered]
-        for job in concurrent.futures.as_completed(jobs):
-            report.add(job.result())
+        results = []
+        for heavy, width in (False, options.jobs), (True, min(options.jobs, HEAVY_JOBS_MAX)):
+            wave = [s for s in ordered if s.heavy == heavy]
+            results += run_wave(wave, width, pairs, nonce, options, report)
         if options.common:
-            show_common(job.result().complaint for job in jobs)
+            show_common(result.complaint for result in results)
     finally:
-        executor.shutdown(cancel_futures=True)
         for connection in itertools.chain(*pairs.values()):
             connection.close()
         stack.close()
+
+
+def run_wave(wave, width, pairs, nonce, options, report) -> list[Result]:
+    """Runs scripts, so many at a time, until all have ended."""
+    executor = concurrent.futures.ThreadPoolExecutor(width)
+    try:
+        jobs = [executor.submit(compare, s, pairs[s.by_default], nonce, options) for s in wave]
+        for job in concurrent.futures.as_completed(jobs):
+            report.add(job.result())
+        return [job.result() for job in jobs]
+    finally:
+        executor.shutdown(cancel_futures=True)
 
 
 def compare(script, connections, nonce, options) -> Result:

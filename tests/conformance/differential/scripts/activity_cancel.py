@@ -1,6 +1,6 @@
 """Cancelling activities: before, during and after their work."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_activity,
     complete_workflow,
@@ -131,11 +131,11 @@ def finished_and_seen(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def time_out_after_the_request(t):
     """A time-out after the request for cancellation is not retried."""
     t.start()
-    t.step(schedule_activity(t, start_to_close_timeout=seconds(1)))
+    t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE)))
     t.poll_activity()
     t.signal()
     t.step(cancel_activity(5))

@@ -1,6 +1,6 @@
 """Activities that are paused by hand and set going again: what is dispatched meanwhile, what workers hear."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import complete_workflow, failure, payloads, schedule_activity, schedule_apart, seconds
 
 FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
@@ -297,51 +297,52 @@ def in_lists(t):
     t.terminate()
 
 
-@script(seconds=4)
+@script(seconds=6)
 def schedule_to_close_while_paused(t):
     """No time-out happens while it is paused; what has fallen due meanwhile does when it goes on."""
     t.start()
-    t.step(schedule_activity(t, schedule_to_close_timeout=seconds(1), start_to_close_timeout=seconds(1)))
+    limit = seconds(AMPLE)
+    t.step(schedule_activity(t, schedule_to_close_timeout=limit, start_to_close_timeout=limit))
     pause(t)
-    t.sleep(2)
+    t.sleep(AMPLE + 1)
     t.describe()
     unpause(t)
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=6)
 def schedule_to_start_while_paused(t):
     """The time to be taken begins anew with the unpause."""
     t.start()
-    t.step(schedule_activity(t, schedule_to_start_timeout=seconds(1)))
+    t.step(schedule_activity(t, schedule_to_start_timeout=seconds(AMPLE)))
     pause(t)
-    t.sleep(2)
+    t.sleep(AMPLE + 1)
     t.describe()
     unpause(t)
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=6)
 def start_to_close_while_paused(t):
     """An attempt whose worker is silent stays started for as long as it is paused."""
     t.start()
-    t.step(schedule_activity(t, start_to_close_timeout=seconds(1), retry_policy=FAST))
+    t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=FAST))
     task = t.poll_activity()
     pause(t)
-    t.sleep(2)
+    t.sleep(AMPLE + 1)
     t.describe()
     t.complete_activity(task)
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=6)
 def start_to_close_after_the_unpause(t):
     """It times out when it goes on."""
     t.start()
-    t.step(schedule_activity(t, start_to_close_timeout=seconds(1), retry_policy=FAST))
+    t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=FAST))
     t.poll_activity()
     pause(t)
-    t.sleep(2)
+    t.sleep(AMPLE + 1)
     unpause(t)
     t.complete_activity(t.poll_activity())
     t.step(complete_workflow())

@@ -106,7 +106,7 @@ def of_a_paused_activity(t):
 def of_an_activity_paused_in_its_workers_hands(t):
     """Does a reset unpause what a worker holds?"""
     t.start()
-    t.step(schedule_activity(t, retry_policy=FAST, heartbeat_timeout=seconds(10)))
+    t.step(schedule_activity(t, retry_policy=SLOW, heartbeat_timeout=seconds(10)))
     task = t.poll_activity()
     pause(t)
     reset(t)

@@ -1,6 +1,6 @@
 """Activities that fail and are tried again: when, with what, and when no more."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import cancel_activity, complete_workflow, failure, payloads, schedule_activity, seconds
 
 FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
@@ -20,14 +20,14 @@ def succeeds_at_last(t):
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=10)
 def backs_off(t):
     """The time between attempts grows by the coefficient, up to the maximum."""
     t.start()
     policy = {
-        "initial_interval": seconds(1),
+        "initial_interval": seconds(AMPLE),
         "backoff_coefficient": 2,
-        "maximum_interval": seconds(3),
+        "maximum_interval": seconds(2 * AMPLE + 1),
     }
     t.step(schedule_activity(t, retry_policy=policy))
     for _ in range(3):

@@ -1,6 +1,6 @@
 """The four time-outs of an activity, and the failures that they become."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import complete_workflow, failure, payloads, schedule_activity, seconds
 
 ONCE = {"maximum_attempts": 1}
@@ -28,11 +28,11 @@ def schedule_to_close_unstarted(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def schedule_to_close_started(t):
     """The time for everything is over during the first attempt; the late completion is refused."""
     t.start()
-    t.step(schedule_activity(t, schedule_to_close_timeout=seconds(1)))
+    t.step(schedule_activity(t, schedule_to_close_timeout=seconds(AMPLE)))
     activity = t.poll_activity()
     t.step(complete_workflow())
     t.complete_activity(activity)
@@ -51,11 +51,11 @@ def start_to_close_once(t):
     t.complete(task, complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def start_to_close_retried(t):
     """A time-out is retried like a failure; the next attempt knows it."""
     t.start()
-    t.step(schedule_activity(t, start_to_close_timeout=seconds(1), retry_policy=FAST))
+    t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=FAST))
     t.poll_activity()
     activity = t.poll_activity()
     t.describe()
@@ -79,12 +79,12 @@ def start_to_close_without_time_to_retry(t):
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=6)
 def start_to_close_attempts_run_out(t):
     """The last attempt's time-out is written, with the attempt before as its cause or not at all."""
     t.start()
     policy = {**FAST, "maximum_attempts": 2}
-    t.step(schedule_activity(t, start_to_close_timeout=seconds(1), retry_policy=policy))
+    t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=policy))
     t.fail_activity(t.poll_activity(), failure("the first attempt"))
     t.poll_activity()
     t.step(complete_workflow())
@@ -100,11 +100,11 @@ def start_to_close_not_retryable(t):
     t.step(complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=5)
 def heartbeat_once(t):
     """Silence for longer than the heartbeat time-out; the last details are in the failure."""
     t.start()
-    t.step(schedule_activity(t, heartbeat_timeout=seconds(1), retry_policy=ONCE))
+    t.step(schedule_activity(t, heartbeat_timeout=seconds(AMPLE), retry_policy=ONCE))
     activity = t.poll_activity()
     t.heartbeat(activity, {"progress": 1})
     t.heartbeat(activity, {"progress": 2})
@@ -113,11 +113,11 @@ def heartbeat_once(t):
     t.complete(task, complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=5)
 def heartbeat_retried(t):
     """The next attempt gets the details of the last heartbeat."""
     t.start()
-    t.step(schedule_activity(t, heartbeat_timeout=seconds(1), retry_policy=FAST))
+    t.step(schedule_activity(t, heartbeat_timeout=seconds(AMPLE), retry_policy=FAST))
     t.heartbeat(t.poll_activity(), "half")
     activity = t.poll_activity()
     t.describe()
@@ -125,13 +125,13 @@ def heartbeat_retried(t):
     t.step(complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=5)
 def heartbeats_keep_it_alive(t):
     """Heartbeats that come in time prevent the time-out."""
     t.start()
-    t.step(schedule_activity(t, heartbeat_timeout=seconds(1.5), retry_policy=ONCE))
+    t.step(schedule_activity(t, heartbeat_timeout=seconds(AMPLE), retry_policy=ONCE))
     activity = t.poll_activity()
-    for beat in range(5):
+    for beat in range(2 * AMPLE + 2):
         t.sleep(0.5)
         t.heartbeat(activity, beat)
     t.describe()
@@ -149,14 +149,14 @@ def schedule_to_close_over_all_attempts(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def schedule_to_start_while_backing_off(t):
     """The next attempt's wait counts anew."""
     t.start()
     t.step(
         schedule_activity(
             t,
-            schedule_to_start_timeout=seconds(1),
+            schedule_to_start_timeout=seconds(AMPLE),
             retry_policy={"initial_interval": seconds(0.2)},
         )
     )
@@ -164,11 +164,11 @@ def schedule_to_start_while_backing_off(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def behind_a_started_task(t):
     """A time-out that meets a started workflow task is buffered like a completion."""
     t.start()
-    t.step(schedule_activity(t, start_to_close_timeout=seconds(1), retry_policy=ONCE))
+    t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=ONCE))
     t.poll_activity()
     t.signal("first")
     task = t.poll()

@@ -4,7 +4,7 @@ Each refused command fails its workflow task; the signal after it makes the next
 task a normal one, so that one workflow serves for a whole table of commands.
 """
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_activity,
     cancel_timer,
@@ -238,10 +238,10 @@ def duplicate_activity(t):
     t.step(complete_workflow())
 
 
-@script
+@script(seconds=3)
 def again_on_the_second_attempt(t):
     """From the second attempt on a refused command writes nothing, not even the failure."""
-    t.start(workflow_task_timeout=seconds(1))
+    t.start(workflow_task_timeout=seconds(AMPLE))
     t.step(start_timer(""))
     t.step(start_timer(""))
     t.step(complete_workflow())

@@ -1,6 +1,6 @@
 """The shortest stories: one start, one task, one end."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import complete_workflow, schedule_activity, start_timer
 
 
@@ -24,10 +24,10 @@ def one_activity(t):
     t.step(complete_workflow())
 
 
-@script
+@script(seconds=3)
 def one_timer(t):
     """A timer fires and gives the workflow its next task."""
     t.start()
-    t.step(start_timer(after=1))
+    t.step(start_timer(after=AMPLE))
     t.describe()
     t.step(complete_workflow())

@@ -1,6 +1,6 @@
 """Completion callbacks: whoever started a workflow is told how it ended, once the whole chain has."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_workflow,
     complete_workflow,
@@ -112,10 +112,10 @@ def terminated(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def timed_out(t):
     """A workflow that times out fails the operation."""
-    operation_of_a_workflow(t, workflow_run_timeout=seconds(1))
+    operation_of_a_workflow(t, workflow_run_timeout=seconds(AMPLE))
     t.until_event("NEXUS_OPERATION_FAILED")
     delivered(t)
     t.step(complete_workflow())
@@ -167,12 +167,13 @@ def completed_without_a_token(t):
     t.step(complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=5)
 def told_to_nobody(t):
     """Callbacks to an operation that is over fail for good."""
     endpoint(t)
     t.start()
-    t.step(schedule_operation(t, schedule_to_close_timeout=seconds(1.9)))
+    # No handler is called in the last second and a half.
+    t.step(schedule_operation(t, schedule_to_close_timeout=seconds(AMPLE + 1.5)))
     task = poll_nexus(t)
     start_handler(t, [callback_of(task)])
     go_on(t, task)
@@ -250,7 +251,7 @@ def attached(t):
     delivered(t, count=2)
 
 
-@script
+@script(heavy=True)
 def callbacks_that_are_refused(t):
     """What a start may not ask for."""
     def nexus(url, **header):

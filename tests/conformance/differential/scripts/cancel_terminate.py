@@ -64,7 +64,7 @@ def cancel_nobody(t):
 def cancel_by_the_first_run_of_a_chain(t):
     """With `first_execution_run_id` the current run is meant, if the chain is the right one."""
     first = t.start()
-    t.step(continue_as_new(t))
+    t.step(continue_as_new(t, backoff_start_interval=seconds(30)))
     t.cancel(run_id=first.run_id)
     t.cancel(first_execution_run_id="11111111-2222-3333-4444-555555555555")
     t.cancel(first_execution_run_id=first.run_id)

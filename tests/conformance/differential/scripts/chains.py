@@ -32,7 +32,10 @@ def continued_with_defaults(t):
         input=payloads("old"),
     )
     t.step(continue_as_new(t, workflow_type=None, task_queue=None, input=None))
-    t.note("the successor waits", 0.1 < delay(t) <= 1)
+    first, *_, last = t.events(run_id=t.runs_of_id()[0])
+    lived = (last.event_time.ToMilliseconds() - first.event_time.ToMilliseconds()) / 1000
+    t.note("the successor waits for the rest of a second", abs(delay(t) - max(0, 1 - lived)) < 0.1)
+    t.until_event("WORKFLOW_TASK_SCHEDULED")
     t.describe()
     t.step(complete_workflow())
     t.describe()

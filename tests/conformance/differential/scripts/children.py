@@ -1,6 +1,6 @@
 """Child workflows: started in two phases, closed in every way, and what becomes of them when parents close."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_external,
     cancel_workflow,
@@ -122,11 +122,11 @@ def terminated(t):
     t.step(complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=5)
 def timed_out(t):
     """A child that has no time left."""
     t.start()
-    t.step(start_child(t, workflow_run_timeout=seconds(1)))
+    t.step(start_child(t, workflow_run_timeout=seconds(AMPLE)))
     started(t)
     t.step()
     t.until_event("CHILD_WORKFLOW_EXECUTION_TIMED_OUT")
@@ -141,7 +141,7 @@ def closed_during_a_task(t):
     started(t)
     task = t.poll()
     child_step(t, complete_workflow())
-    t.sleep(0.3)
+    t.until(lambda: not t.pending_children(), "the child's end")
     t.complete(task, complete_workflow())
     t.step(complete_workflow())
 
@@ -157,7 +157,7 @@ def started_and_closed_during_a_task(t):
     again = {"force_create_new_workflow_task": True, "return_new_workflow_task": True}
     task = t.complete(task, start_child(t, "second"), **again).workflow_task
     child_step(t, complete_workflow(), name="second")
-    t.sleep(0.3)
+    t.until(lambda: len(t.pending_children()) == 1, "the second child's end")
     t.complete(task)
     t.until_event("CHILD_WORKFLOW_EXECUTION_COMPLETED")
     t.step(complete_workflow())
@@ -315,7 +315,7 @@ def refused_retry_policy(t):
     t.step(complete_workflow())
 
 
-@script
+@script(heavy=True)
 def refused_priority(t):
     """The priority is checked among the rest."""
     long = {"priority": {"fairness_key": "k" * 65}}
@@ -345,7 +345,7 @@ def unknown_namespace(t):
     t.complete(task, complete_workflow())
 
 
-@script
+@script(heavy=True)
 def too_large_input(t):
     """An input that is too large ends the parent."""
     t.start()

@@ -53,7 +53,7 @@ def links(t):
         )
 
 
-@script(seconds=3)
+@script(seconds=3, heavy=True)
 def executions_of_a_batch(t):
     """How many workflows a batch may name."""
     own_namespace(t)
@@ -128,7 +128,7 @@ def texts_of_errors(t):
     t.terminate()
 
 
-@script(seconds=4)
+@script(seconds=4, heavy=True)
 def definition_of_a_schedule(t):
     """What an update may weigh, as the judge counts it: with what it puts around the schedule."""
     schedules.create(t, state={"paused": True})

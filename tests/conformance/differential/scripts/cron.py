@@ -1,6 +1,6 @@
 """Cron: runs that follow each other by the calendar."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_workflow,
     complete_workflow,
@@ -12,10 +12,12 @@ from ..commands import (
     start_child,
 )
 
-EVERY = "@every 2s"
+# Times are whole seconds, so a wait may be up to a second shorter.
+PERIOD = AMPLE + 1
+EVERY = f"@every {PERIOD}s"
 
 
-@script(seconds=5)
+@script(seconds=9)
 def completed(t):
     """A completed run is followed by the next, which has its result."""
     t.start(cron_schedule=EVERY, input=payloads("in"), memo={"fields": {"m": payload(1)}})
@@ -26,7 +28,7 @@ def completed(t):
     t.terminate()
 
 
-@script(seconds=5)
+@script(seconds=9)
 def failed(t):
     """A failed run is followed too; the next has its failure, and the last result that there was."""
     t.start(cron_schedule=EVERY)
@@ -36,7 +38,7 @@ def failed(t):
     t.terminate()
 
 
-@script(seconds=5)
+@script(seconds=9)
 def failed_and_retried(t):
     """Retries come before the next time."""
     t.start(
@@ -49,9 +51,9 @@ def failed_and_retried(t):
     t.terminate()
 
 
-@script(seconds=5)
+@script(seconds=9)
 def timed_out(t):
-    t.start(cron_schedule=EVERY, workflow_run_timeout=seconds(1))
+    t.start(cron_schedule=EVERY, workflow_run_timeout=seconds(AMPLE))
     t.poll()
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT", run_id=t.runs_of_id()[0])
     t.step(complete_workflow())
@@ -73,7 +75,7 @@ def continued_by_command(t):
     t.start(cron_schedule=EVERY)
     t.step(continue_as_new(t))
     t.step(complete_workflow("done"))
-    t.note("waits", t.quiet_backoff() in (1, 2))
+    t.note("waits", 1 <= t.quiet_backoff() <= PERIOD)
     t.terminate()
 
 
@@ -95,7 +97,7 @@ def refused(t):
     for schedule in ["x", "* * * *", "61 * * * *", "@sometimes", "CRON_TZ=Nowhere/Land 0 0 * * *", "@every x"]:
         t.start(cron_schedule=schedule)
     t.start(cron_schedule="* * * * *", workflow_start_delay=seconds(1))
-    t.start(cron_schedule="* * * * *", request_eager_execution=True)
+    t.start(cron_schedule="0 0 1 1 *", request_eager_execution=True)
     t.terminate()
 
 

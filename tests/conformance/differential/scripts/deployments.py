@@ -7,8 +7,6 @@ from .namespaces import own_namespace
 
 VERSIONED = "WORKER_VERSIONING_MODE_VERSIONED"
 POLL_SECONDS = 30
-# How long a server may take to hear that a call was cancelled.
-GONE_SECONDS = 0.3
 UNVERSIONED = "WORKER_VERSIONING_MODE_UNVERSIONED"
 
 
@@ -47,7 +45,7 @@ def worker(t, build_id, method="PollWorkflowTaskQueue", queue=None):
 
     t.until(known, "the version")
     poll.cancel()
-    t.sleep(GONE_SECONDS)
+    t.settle()
 
 
 def set_current(t, build_id, **fields):

@@ -1,12 +1,13 @@
 """Signals and cancel requests from one workflow to another."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_external,
     complete_workflow,
     continue_as_new,
     payload,
     payloads,
+    seconds,
     signal_external,
     start_child,
 )
@@ -134,16 +135,16 @@ def canceling_itself(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def the_current_run_is_meant(t):
     """Without a run id a signal goes to whichever run is current."""
     other(t)
     task = t.poll(t.queue_of("other"))
-    t.complete(task, continue_as_new(t, task_queue={"name": t.queue_of("other")}))
+    queue = {"name": t.queue_of("other")}
+    t.complete(task, continue_as_new(t, task_queue=queue, backoff_start_interval=seconds(AMPLE)))
     t.start()
     t.step(signal_external(t))
     t.until_event("EXTERNAL_WORKFLOW_EXECUTION_SIGNALED")
-    # A run that continues one of less than a second waits before its first task.
     t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=t.other("other"))
     t.step(complete_workflow())
 
@@ -199,7 +200,7 @@ def another_namespace(t):
     t.step(complete_workflow())
 
 
-@script
+@script(heavy=True)
 def too_large_input(t):
     t.start()
     t.step(signal_external(t, input=payloads("x" * (2 * 1024 * 1024))))

@@ -30,7 +30,7 @@ def backwards_while_running(t):
     t.call("GetWorkflowExecutionHistoryReverse", execution={"workflow_id": t.id})
 
 
-@script(seconds=3)
+@script(seconds=3, heavy=True)
 def pages_of_a_task(t):
     """A task's history that is too long for one answer is continued with the token that came with it."""
     t.start()
@@ -66,7 +66,7 @@ def waiting_for_news(t):
         wait_new_event=True,
         next_page_token=page.next_page_token,
     )
-    t.sleep(0.3)
+    t.settle()
     t.signal()
     page = waiting.join()
     waiting = t.background(
@@ -75,7 +75,7 @@ def waiting_for_news(t):
         wait_new_event=True,
         next_page_token=page.next_page_token,
     )
-    t.sleep(0.3)
+    t.settle()
     t.terminate()
     waiting.join()
 

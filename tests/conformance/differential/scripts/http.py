@@ -314,7 +314,7 @@ def headers(t):
     t.http("GET", f"NS/workflows/{t.id}/history?nextPageToken=YWJj", None, PRETTY)
 
 
-@script
+@script(heavy=True)
 def sizes(t):
     """A body may have four mebibytes."""
     for length in ((4 << 20) - 1, 4 << 20, (4 << 20) + 1):

@@ -23,7 +23,7 @@ def blob(size):
 TOO_LARGE = blob(PAYLOAD_BYTES_MAX + 1)
 
 
-@script
+@script(heavy=True)
 def start(t):
     """Too large an input, memo or header; a large one is fine."""
     t.start(input=TOO_LARGE)
@@ -34,7 +34,7 @@ def start(t):
     t.start(input=blob(1 << 20))
 
 
-@script
+@script(heavy=True)
 def signal(t):
     """Too large a signal changes nothing."""
     t.start()
@@ -45,7 +45,7 @@ def signal(t):
     t.step(complete_workflow())
 
 
-@script
+@script(heavy=True)
 def terminate_and_cancel(t):
     """Details that are too large, reasons and request ids that are too long."""
     t.start(t.other("details"))
@@ -58,7 +58,7 @@ def terminate_and_cancel(t):
     t.terminate(t.other("identity"), identity="i" * 1001)
 
 
-@script(seconds=2)
+@script(seconds=2, heavy=True)
 def activity_answers(t):
     """Results, heartbeats and failures that are too large fail the activity or are cut."""
     t.start()
@@ -76,7 +76,7 @@ def activity_answers(t):
     t.step(complete_workflow())
 
 
-@script
+@script(heavy=True)
 def failure_of_an_activity(t):
     """A failure beyond the limit is cut, wrapped in one that says so, and still decides about a retry."""
     t.start()
@@ -89,7 +89,7 @@ def failure_of_an_activity(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=2, heavy=True)
 def query_answer(t):
     """An answer that is too large fails the query only."""
     t.start()
@@ -102,7 +102,7 @@ def query_answer(t):
     query.join()
 
 
-@script(seconds=3)
+@script(seconds=3, heavy=True)
 def commands(t):
     """A command with too large a payload ends the workflow, with the reason."""
     for each in (
@@ -128,7 +128,7 @@ def names_of_commands(t):
     t.step(complete_workflow())
 
 
-@script
+@script(heavy=True)
 def message(t):
     """More than a message may hold is refused before anybody looks at it."""
     t.start()
@@ -137,7 +137,7 @@ def message(t):
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=4, heavy=True)
 def many_events(t):
     """From 4,096 events on a workflow task suggests to continue as new."""
     t.start()
@@ -153,7 +153,7 @@ def many_events(t):
         t.quiet("RespondWorkflowTaskCompleted", task_token=task.task_token, commands=markers)
 
 
-@script(seconds=2)
+@script(seconds=2, heavy=True)
 def large_history(t):
     """From 4 MiB on too."""
     t.start()
@@ -165,7 +165,7 @@ def large_history(t):
     t.note("because", list(started.suggest_continue_as_new_reasons))
 
 
-@script(seconds=8)
+@script(seconds=8, heavy=True)
 def pending_activities(t):
     """A workflow has at most 2,000 activities pending."""
     t.start()

@@ -1,6 +1,8 @@
 """Nexus operations of workflows: scheduled by a command, carried out by a handler, written into the history."""
 
-from ..case import script
+import time
+
+from ..case import AMPLE, script
 from ..commands import complete_workflow, failure, payload, seconds
 from ..nexus import (
     cancel_operation,
@@ -81,13 +83,16 @@ def failed_plainly_as_older_workers_say(t):
     t.step(complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=6)
 def too_late_for_another_attempt(t):
     """The time that is left is too short for the next call."""
     endpoint(t)
     t.start()
-    t.step(schedule_operation(t, schedule_to_close_timeout=seconds(2.2)))
-    fail_task(t, poll_nexus(t), handler_failure("busy", "INTERNAL"))
+    t.step(schedule_operation(t, schedule_to_close_timeout=seconds(AMPLE + 2.2)))
+    late = time.monotonic() + AMPLE
+    task = poll_nexus(t)
+    t.sleep(max(0, late - time.monotonic()))
+    fail_task(t, task, handler_failure("busy", "INTERNAL"))
     t.until_event("NEXUS_OPERATION_TIMED_OUT")
     poll_nexus(t, timeout=2.5)
     t.step(complete_workflow())
@@ -255,6 +260,7 @@ def buffered(t):
     succeed(t, one)
     go_on(t, two)
     t.until(lambda: len(pending(t)) == 1, "an operation to end")
+    t.until(lambda: pending(t)[0].operation_token, "the other one to start")
     t.signal("second")
     t.complete(task)
     t.step(complete_workflow())
@@ -361,9 +367,9 @@ def endpoint_deleted(t):
     made = endpoint(t)
     t.start()
     t.step(schedule_operation(t))
-    fail_task(t, poll_nexus(t), handler_failure("busy", "UNAVAILABLE"))
-    t.until(lambda: pending(t)[0].attempt == 1, "the first attempt to fail")
+    task = poll_nexus(t)
     t.quiet("DeleteNexusEndpoint", id=made.id, version=made.version)
+    fail_task(t, task, handler_failure("busy", "UNAVAILABLE"))
     t.until_event("NEXUS_OPERATION_FAILED")
     t.step(complete_workflow())
 

@@ -44,7 +44,7 @@ def a_worker_stops(t):
     poll = t.background(
         "PollNexusTaskQueue", task_queue={"name": nexus_queue(t)}, worker_instance_key="instance", timeout=30
     )
-    t.sleep(1)
+    t.settle()
     t.call(
         "ShutdownWorker",
         task_queue=nexus_queue(t),

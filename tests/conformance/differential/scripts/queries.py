@@ -2,7 +2,7 @@
 
 import time
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_workflow,
     complete_workflow,
@@ -75,7 +75,7 @@ def with_the_waiting_task(t):
     t.step(start_timer())
     t.signal()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     task = t.poll()
     key = next(iter(task.queries))
     t.complete(task, record_marker(), query_results={key: answered("with the task")})
@@ -90,7 +90,7 @@ def with_the_next_task(t):
     t.signal()
     task = t.poll()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     t.complete(task)
     t.answer(t.poll())
     query.join()
@@ -105,7 +105,7 @@ def with_the_next_task_inline(t):
     task = t.poll()
     t.signal()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     answer = t.complete(task, return_new_workflow_task=True)
     next_task = answer.workflow_task
     results = {key: answered("inline") for key in next_task.queries}
@@ -118,7 +118,7 @@ def with_the_first_task(t):
     """A workflow that no worker has seen yet: the query waits for its first task."""
     t.start()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     task = t.poll()
     results = {key: answered("first") for key in task.queries}
     t.complete(task, start_timer(), query_results=results)
@@ -134,7 +134,7 @@ def with_the_task_that_closes(t):
     t.step(start_timer())
     t.signal()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     task = t.poll()
     results = {key: answered("last words") for key in task.queries}
     t.complete(task, complete_workflow(), query_results=results)
@@ -148,7 +148,7 @@ def not_answered_by_the_task(t):
     t.step(start_timer())
     t.signal()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     t.complete(t.poll(), complete_workflow())
     t.answer(t.poll())
     query.join()
@@ -161,7 +161,7 @@ def failed_with_the_task(t):
     t.step(start_timer())
     t.signal()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     task = t.poll()
     result = {
         "result_type": "QUERY_RESULT_TYPE_FAILED",
@@ -207,7 +207,7 @@ def rejected(t):
     query = t.ask(query_reject_condition=REJECT + "NOT_COMPLETED_CLEANLY")
     t.answer(t.poll())
     query.join()
-    for close in (fail_workflow(), cancel_workflow(), continue_as_new(t)):
+    for close in (fail_workflow(), cancel_workflow(), continue_as_new(t, backoff_start_interval=seconds(30))):
         run = t.start()
         t.step(close)
         t.ask(query_reject_condition=REJECT + "NOT_COMPLETED_CLEANLY", run_id=run.run_id).join()
@@ -249,11 +249,11 @@ def not_ready(t):
     t.ask().join()
 
 
-@script(seconds=3)
+@script(seconds=6)
 def before_the_first_task(t):
     """A first task that is due before the caller's deadline carries the query; one that is due later does not."""
-    t.start(workflow_start_delay=seconds(2))
-    t.ask(timeout=1).join()
+    t.start(workflow_start_delay=seconds(AMPLE + 2))
+    t.ask(timeout=2).join()
     query = t.ask(timeout=20)
     task = t.poll()
     t.complete(task, start_timer(), query_results={name: answered("here") for name in task.queries})
@@ -268,6 +268,7 @@ def between_runs(t):
     t.start()
     t.step(continue_as_new(t))
     query = t.ask(timeout=20)
+    t.settle()  # After a stall the run does not begin late, and the poll must not overtake the query.
     task = t.poll()
     t.complete(task, complete_workflow(), query_results={name: answered("here") for name in task.queries})
     query.join()
@@ -294,7 +295,7 @@ def behind_a_failing_task(t):
     t.step(start_timer())
     t.signal()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     t.fail_task(t.poll())
     task = t.poll()
     results = {key: answered("second try") for key in task.queries}

@@ -1,6 +1,6 @@
 """Going back: a new run that begins with a part of an earlier one's history."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     command,
     complete_workflow,
@@ -201,11 +201,11 @@ def timers(t):
     t.history()
 
 
-@script(seconds=3)
+@script(seconds=5)
 def timers_of_a_later_point(t):
     """A timer that runs at the point goes on in the new run."""
     t.start()
-    t.step(start_timer("short", 2))
+    t.step(start_timer("short", AMPLE + 1))
     t.signal("go")
     t.step(record_marker())
     reset(t, 9)
@@ -228,6 +228,7 @@ def updates_are_reapplied(t):
     """An update behind the point is admitted by an event, which brings it to the worker; who asks again is answered."""
     updated_and_reset(t)
     again = t.update()
+    t.settle()
     finish(t, t.poll(), result="again")
     again.join()
     t.poll_update().join()
@@ -255,6 +256,7 @@ def reapplied_updates_may_be_rejected(t):
     """Another worker may want none of it."""
     updated_and_reset(t)
     again = t.update()
+    t.settle()
     t.complete(t.poll(), messages=[reject()])
     again.join()
 
@@ -264,6 +266,7 @@ def reapplied_updates_may_be_left(t):
     """A worker that says nothing of it rejects it. Who asks later meets an internal error of the real server."""
     updated_and_reset(t)
     again = t.update()
+    t.settle()
     t.complete(t.poll())
     again.join()
 

@@ -112,7 +112,7 @@ def created_paused_with_a_patch(t):
     delete(t)
 
 
-@script
+@script(heavy=True)
 def requests_that_are_refused(t):
     """Missing names, too long ones, too much data."""
     t.call("CreateSchedule")
@@ -130,7 +130,7 @@ def requests_that_are_refused(t):
     t.call("DeleteSchedule", schedule_id="")
 
 
-@script
+@script(heavy=True)
 def actions_that_are_refused(t):
     """The workflow is checked as a start would be, and may have no schedule of its own."""
     for fields in (

@@ -125,9 +125,9 @@ def deadlines(t):
 def long_poll_that_is_abandoned(t):
     """A poll whose caller went away does not swallow the task that comes after."""
     waiting = t.background("PollWorkflowTaskQueue", timeout=30, task_queue={"name": t.queue})
-    t.sleep(0.5)
+    t.settle()
     waiting.cancel()
-    t.sleep(0.5)
+    t.settle()
     t.start()
     t.step(complete_workflow())
 
@@ -136,17 +136,17 @@ def long_poll_that_is_abandoned(t):
 def long_poll_that_is_served(t):
     """A poll that waits gets the task the moment it exists."""
     waiting = t.background("PollWorkflowTaskQueue", timeout=30, task_queue={"name": t.queue})
-    t.sleep(0.5)
+    t.settle()
     t.start()
     task = waiting.join()
     t.complete(task, complete_workflow())
 
 
-@script
+@script(seconds=4)
 def many_pollers_one_task(t):
     """Of several polls exactly one gets the task."""
     waiting = [
-        t.background("PollWorkflowTaskQueue", timeout=4, task_queue={"name": t.queue}) for _ in range(4)
+        t.background("PollWorkflowTaskQueue", timeout=5, task_queue={"name": t.queue}) for _ in range(4)
     ]
     t.sleep(0.5)
     t.start()

@@ -1,6 +1,6 @@
 """Activities that run on their own: started, handed out, described, ended."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import failure, payload, payloads, seconds
 from ..standalone import complete_by_id, describe, of, outcome, start, terminate, until_closed
 
@@ -210,20 +210,20 @@ def schedule_to_close_unstarted(t):
     describe(t)
 
 
-@script(seconds=3)
+@script(seconds=5)
 def schedule_to_close_started(t):
     """The time for all attempts ends while a worker has one."""
-    start(t, schedule_to_close_timeout=seconds(1), retry_policy={"maximum_attempts": 1})
+    start(t, schedule_to_close_timeout=seconds(AMPLE), retry_policy={"maximum_attempts": 1})
     task = t.poll_activity()
     until_closed(t)
     describe(t)
     t.complete_activity(task)
 
 
-@script(seconds=3)
+@script(seconds=9)
 def start_to_close(t):
     """The attempt that timed out is followed by another."""
-    start(t, start_to_close_timeout=seconds(1), retry_policy={**QUICK, "maximum_attempts": 3})
+    start(t, start_to_close_timeout=seconds(AMPLE), retry_policy={**QUICK, "maximum_attempts": 3})
     first = t.poll_activity()
     t.heartbeat(t.poll_activity(), "half")
     describe(t)
@@ -235,10 +235,10 @@ def start_to_close(t):
     outcome(t)
 
 
-@script(seconds=3)
+@script(seconds=5)
 def heartbeat_timeout(t):
     """A worker falls silent."""
-    start(t, heartbeat_timeout=seconds(1), retry_policy={"maximum_attempts": 1})
+    start(t, heartbeat_timeout=seconds(AMPLE), retry_policy={"maximum_attempts": 1})
     t.heartbeat(t.poll_activity(), "half")
     until_closed(t)
     describe(t)
@@ -333,10 +333,11 @@ def other_run(t):
     of(t, "DeleteActivityExecution", run_id=run)
 
 
-@script(seconds=2)
+@script(seconds=4)
 def delayed(t):
     """A start delay puts the first attempt off."""
-    start(t, start_delay=seconds(1), schedule_to_start_timeout=seconds(3), schedule_to_close_timeout=seconds(5))
+    limits = {"schedule_to_start_timeout": seconds(5), "schedule_to_close_timeout": seconds(7)}
+    start(t, start_delay=seconds(AMPLE), **limits)
     describe(t)
     task = t.poll_activity()
     describe(t)

@@ -1,6 +1,6 @@
 """Activities that run on their own, cancelled, terminated, deleted, paused, reset, changed."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import failure, payloads, seconds
 from ..standalone import cancel, complete_by_id, describe, of, outcome, start, terminate, until_closed
 
@@ -90,10 +90,10 @@ def completed_all_the_same(t):
     describe(t, t.other("failed"))
 
 
-@script(seconds=3)
+@script(seconds=5)
 def timed_out_all_the_same(t):
     """The attempt of an activity that is to be cancelled times out for good."""
-    start(t, start_to_close_timeout=seconds(1), retry_policy=QUICK)
+    start(t, start_to_close_timeout=seconds(AMPLE), retry_policy=QUICK)
     t.poll_activity()
     cancel(t)
     until_closed(t)
@@ -258,20 +258,22 @@ def paused_and_cancelled(t):
     describe(t, t.other("held"))
 
 
-@script(seconds=4)
+@script(seconds=8)
 def paused_and_timed_out(t):
     """Which time-outs a paused activity runs into."""
-    start(t, schedule_to_start_timeout=seconds(1))
+    start(t, schedule_to_start_timeout=seconds(AMPLE))
     pause(t)
-    start(t, t.other("close"), schedule_to_close_timeout=seconds(1))
+    start(t, t.other("close"), schedule_to_close_timeout=seconds(AMPLE))
     pause(t, t.other("close"))
-    t.sleep(1.5)
+    t.sleep(AMPLE)
+    t.settle()
     describe(t)
     describe(t, t.other("close"))
-    start(t, t.other("held"), start_to_close_timeout=seconds(1), retry_policy=QUICK)
+    start(t, t.other("held"), start_to_close_timeout=seconds(AMPLE), retry_policy=QUICK)
     t.poll_activity()
     pause(t, t.other("held"))
-    t.sleep(1.5)
+    t.sleep(AMPLE)
+    t.settle()
     describe(t, t.other("held"))
 
 
@@ -630,10 +632,10 @@ def reset_with_the_original_options(t):
     t.complete_activity(task)
 
 
-@script(seconds=4)
+@script(seconds=6)
 def schedule_to_start_of_a_second_attempt(t):
     """The failure before is its cause, or not."""
-    start(t, schedule_to_start_timeout=seconds(1), retry_policy=QUICK)
+    start(t, schedule_to_start_timeout=seconds(AMPLE), retry_policy=QUICK)
     t.fail_activity(t.poll_activity(), failure("first"), last_heartbeat_details=payloads("half"))
     until_closed(t)
     describe(t)
@@ -649,22 +651,23 @@ def schedule_to_close_of_a_second_attempt(t):
     describe(t)
 
 
-@script(seconds=3)
+@script(seconds=5)
 def no_time_after_a_time_out(t):
     """An attempt timed out and the next would come too late."""
-    start(t, start_to_close_timeout=seconds(1), schedule_to_close_timeout=seconds(30), retry_policy=SLOW)
+    start(t, start_to_close_timeout=seconds(AMPLE), schedule_to_close_timeout=seconds(30), retry_policy=SLOW)
     t.heartbeat(t.poll_activity(), "half")
     until_closed(t)
     describe(t)
 
 
-@script(seconds=3)
+@script(seconds=5)
 def timed_out_while_a_reset_is_asked_for(t):
     """The next attempt is the first again."""
-    start(t, start_to_close_timeout=seconds(1), retry_policy=SLOW)
+    start(t, start_to_close_timeout=seconds(AMPLE), retry_policy=SLOW)
     t.poll_activity()
     reset(t)
-    t.sleep(2)
+    t.sleep(AMPLE + 0.5)
+    t.settle()
     describe(t)
 
 

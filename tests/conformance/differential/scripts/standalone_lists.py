@@ -183,7 +183,7 @@ def long_names(t):
     of(t, "RespondActivityTaskCompletedById", identity=long)
 
 
-@script(seconds=3)
+@script(seconds=3, heavy=True)
 def large_values(t):
     """Payloads at their limits."""
 
@@ -202,7 +202,7 @@ def large_values(t):
     terminate(t, t.other("fits"))
 
 
-@script(seconds=3)
+@script(seconds=3, heavy=True)
 def large_answers(t):
     """A worker's answers that are too large end the activity."""
 
@@ -232,7 +232,7 @@ def large_answers(t):
     describe(t, t.other("kept"))
 
 
-@script(seconds=2)
+@script(seconds=2, heavy=True)
 def at_the_limits_of_an_answer(t):
     """A result of exactly the limit is taken."""
     start(t)

@@ -1,6 +1,8 @@
 """Nexus operations that run on their own: started, carried out, described, ended."""
 
-from ..case import script
+import time
+
+from ..case import AMPLE, script
 from ..commands import (
     cancel_workflow,
     command,
@@ -511,11 +513,14 @@ def timed_out(t):
     outcome(t, t.other("unstarted"))
 
 
-@script(seconds=3)
+@script(seconds=6)
 def too_late_for_another_attempt(t):
     """The time that is left is too short for the next call."""
-    begin(t, schedule_to_close_timeout=seconds(2.2))
-    fail_task(t, poll_nexus(t), handler_failure("busy", "INTERNAL"))
+    begin(t, schedule_to_close_timeout=seconds(AMPLE + 2.2))
+    late = time.monotonic() + AMPLE
+    task = poll_nexus(t)
+    t.sleep(max(0, late - time.monotonic()))
+    fail_task(t, task, handler_failure("busy", "INTERNAL"))
     until_stage(t)
     outcome(t)
     describe(t)
@@ -662,7 +667,7 @@ def refused_tokens(t):
     terminate(t, t.other("other"))
 
 
-@script
+@script(heavy=True)
 def refused_starts(t):
     """Each fault by itself, and in which order they are noticed."""
     endpoint(t)
@@ -714,8 +719,9 @@ def endpoint_that_goes_away(t):
     """An operation whose endpoint is deleted before it is called again fails."""
     made = endpoint(t)
     start(t)
-    fail_task(t, poll_nexus(t), handler_failure("busy", "INTERNAL"))
+    task = poll_nexus(t)
     t.quiet("DeleteNexusEndpoint", id=made.id, version=made.version)
+    fail_task(t, task, handler_failure("busy", "INTERNAL"))
     until_stage(t)
     outcome(t)
     describe(t)

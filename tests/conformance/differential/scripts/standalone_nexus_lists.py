@@ -213,7 +213,7 @@ def long_names(t):
                 of(t, method, long, identity=long, request_id=long, run_id="none", reason=long)
 
 
-@script(seconds=3)
+@script(seconds=3, heavy=True)
 def large_answers(t):
     """A handler's answers that are too large."""
     endpoint(t)
@@ -231,7 +231,7 @@ def large_answers(t):
     terminate(t, t.other("long token"))
 
 
-@script(seconds=2)
+@script(seconds=2, heavy=True)
 def large_values(t):
     """Payloads at their limits."""
     endpoint(t)

@@ -1,6 +1,6 @@
 """Sticky queues: a worker that keeps a workflow in memory gets its tasks, with only the news."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import complete_workflow, record_marker, seconds, start_timer
 
 
@@ -79,10 +79,10 @@ def failed(t):
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=6)
 def timed_out(t):
     """A start-to-close time-out on the sticky queue ends the stickiness in the same way."""
-    t.start(workflow_task_timeout=seconds(1))
+    t.start(workflow_task_timeout=seconds(AMPLE))
     announce(t)
     t.step(**sticky(t))
     t.signal()

@@ -72,7 +72,7 @@ def of_a_workflow_queue(t):
     describe(t, "NEXUS")
 
 
-@script
+@script(heavy=True)
 def mistakes(t):
     """What is refused."""
     update(t, "UNSPECIFIED", update_queue_rate_limit=rate(5))

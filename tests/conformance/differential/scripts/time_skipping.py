@@ -1,6 +1,6 @@
 """Single workflows that skip time, switched on by a key."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     complete_workflow,
     continue_as_new,
@@ -238,31 +238,31 @@ def waits(t):
     waiting = t.background(
         "PollWorkflowExecutionTimeSkipping", workflow_execution={"workflow_id": t.id}, fast_forward_id="f"
     )
-    t.sleep(0.5)
+    t.settle()
     awaited(t, "f", timeout=3)
     options(t, fast_forward("g", DAY))
     waiting.join()
     waiting = t.background(
         "PollWorkflowExecutionTimeSkipping", workflow_execution={"workflow_id": t.id}, fast_forward_id="g"
     )
-    t.sleep(0.5)
+    t.settle()
     options(t, {"enabled": False})
     waiting.join()
     options(t, fast_forward("h", DAY))
     waiting = t.background(
         "PollWorkflowExecutionTimeSkipping", workflow_execution={"workflow_id": t.id}, fast_forward_id="h"
     )
-    t.sleep(0.5)
+    t.settle()
     t.terminate()
     waiting.join()
     awaited(t, "h")
     t.describe()
 
 
-@script
+@script(seconds=3)
 def passes_by_itself(t):
     """A moment comes while a worker is busy."""
-    t.start(time_skipping_config=fast_forward("f", 2))
+    t.start(time_skipping_config=fast_forward("f", AMPLE))
     t.poll()
     awaited(t, "f")
     t.describe()

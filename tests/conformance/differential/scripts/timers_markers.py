@@ -1,6 +1,6 @@
 """Timers, markers, and what a workflow may change about itself."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_timer,
     command,
@@ -19,7 +19,7 @@ from ..commands import (
 def timer_is_cancelled(t):
     """A cancelled timer is written as such and never fires; its id is free again."""
     t.start()
-    t.step(start_timer("t", after=1))
+    t.step(start_timer("t", after=AMPLE))
     t.signal()
     t.step(cancel_timer("t"))
     t.signal()
@@ -35,11 +35,12 @@ def timer_started_and_cancelled_at_once(t):
     t.step(complete_workflow())
 
 
-@script
+@script(seconds=4)
 def timers_fire_in_order(t):
     """Timers of different lengths, the shortest first; the workflow sees each."""
     t.start()
-    t.step(start_timer("long", after=1.5), start_timer("short", after=0.3), start_timer("never", after=500))
+    long = start_timer("long", after=AMPLE + 0.5)
+    t.step(long, start_timer("short", after=0.3), start_timer("never", after=500))
     t.step()
     t.step(complete_workflow())
 
@@ -61,14 +62,15 @@ def timer_with_metadata(t):
     t.step({**complete_workflow(), **metadata})
 
 
-@script(seconds=2)
+@script(seconds=4)
 def timer_fires_behind_a_started_task(t):
     """A firing that meets a started task is written after its completion."""
     t.start()
-    t.step(start_timer("t", after=1))
+    t.step(start_timer("t", after=AMPLE))
     t.signal()
     task = t.poll()
-    t.sleep(2)
+    t.sleep(AMPLE + 0.5)
+    t.settle()
     t.signal("after the firing")
     t.complete(task, record_marker())
     t.step(complete_workflow())

@@ -1,6 +1,6 @@
 """A workflow cannot close over something that it has not seen."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     cancel_timer,
     cancel_workflow,
@@ -80,25 +80,27 @@ def on_the_second_attempt(t):
     t.step(complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def timer_fired_but_buffered(t):
     """Cancelling a timer that fired behind the task removes the firing, so the workflow can close."""
     t.start()
-    t.step(start_timer("t", after=1))
+    t.step(start_timer("t", after=AMPLE))
     t.signal()
     task = t.poll()
-    t.sleep(2)  # A firing that is only buffered is shown nowhere.
+    t.sleep(AMPLE + 0.5)
+    t.settle()  # A firing that is only buffered is shown nowhere.
     t.complete(task, cancel_timer("t"), complete_workflow())
 
 
-@script(seconds=2)
+@script(seconds=4)
 def timer_fired_and_not_cancelled(t):
     """A firing that the workflow has not seen keeps it from closing."""
     t.start()
-    t.step(start_timer("t", after=1))
+    t.step(start_timer("t", after=AMPLE))
     t.signal()
     task = t.poll()
-    t.sleep(2)
+    t.sleep(AMPLE + 0.5)
+    t.settle()
     t.complete(task, complete_workflow())
     t.step(complete_workflow())
 

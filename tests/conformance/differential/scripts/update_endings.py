@@ -1,6 +1,6 @@
 """Updates and the end of their workflow, and what workers may not say about them."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     accept,
     at,
@@ -35,6 +35,7 @@ def accepted_and_abandoned(t):
     resting(t)
     accepted = t.update(stage="ACCEPTED")
     update = t.update()
+    t.settle()
     m = accept()
     t.complete(t.poll(), at(m), complete_workflow(), messages=[m])
     accepted.join()
@@ -119,6 +120,7 @@ def unseen_by_a_continued_run(t):
     t.until_admitted()
     t.sleep(1)
     t.complete(task, continue_as_new(t))
+    t.settle()
     finish(t, t.poll())
     update.join()
 
@@ -130,6 +132,7 @@ def given_to_the_run_before(t):
     update = t.update()
     t.sleep(1)
     t.complete(t.poll(), continue_as_new(t))
+    t.settle()
     finish(t, t.poll())
     update.join()
 
@@ -218,10 +221,10 @@ def replaced(t):
     update.join()
 
 
-@script(seconds=2)
+@script(seconds=3)
 def timed_out(t):
     """A run that runs out of time."""
-    resting(t, workflow_run_timeout=seconds(2))
+    resting(t, workflow_run_timeout=seconds(AMPLE))
     update = t.update()
     t.until_admitted()
     update.join()
@@ -343,7 +346,7 @@ def answered_again(t):
     t.step()
 
 
-@script
+@script(heavy=True)
 def too_large(t):
     """What is too large to keep."""
     large = "x" * (2 << 20)
@@ -373,7 +376,7 @@ def too_many_at_once(t):
     updates[9].join()
 
 
-@script(seconds=3)
+@script(seconds=3, heavy=True)
 def too_much_at_once(t):
     """Twenty megabytes may be under way."""
     resting(t)

@@ -86,7 +86,7 @@ def of_an_update_under_way(t):
     update = t.update()
     t.until_admitted()
     call = t.update_with_start(stage="ACCEPTED", **FAIL)
-    t.sleep(0.3)
+    t.settle()
     finish(t, t.poll())
     update.join()
     call.join()

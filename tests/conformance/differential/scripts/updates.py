@@ -1,6 +1,6 @@
 """Updates: asked for by clients, accepted or rejected by workers, answered when they are done."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     accept,
     at,
@@ -195,7 +195,7 @@ def stages_to_wait_for(t):
     t.poll_update(stage="UNSPECIFIED").join()
     messages = [accept(), accept("v")]
     t.complete(task, messages=messages)
-    t.sleep(0.5)
+    t.settle()
     t.signal()
     t.complete(t.poll(), messages=[respond(), respond("v")])
     unspecified.join()
@@ -214,11 +214,11 @@ def nobody_answers(t):
     t.poll_update(stage="").join()
 
 
-@script(seconds=3)
+@script(seconds=4)
 def caller_gives_up(t):
     """The update goes on without its caller."""
     resting(t)
-    update = t.update(timeout=2)
+    update = t.update(timeout=AMPLE)
     task = t.poll()
     update.join()
     finish(t, task)
@@ -234,6 +234,7 @@ def asked_twice(t):
     two = t.update(request=update_body("u", "other"))
     task = t.poll()
     three = t.update()
+    t.settle()
     finish(t, task)
     one.join()
     two.join()
@@ -433,10 +434,10 @@ def task_not_taken(t):
     update.join()
 
 
-@script(seconds=2)
+@script(seconds=4)
 def task_timed_out(t):
     """A worker that keeps the task for too long."""
-    resting(t, workflow_task_timeout=seconds(1))
+    resting(t, workflow_task_timeout=seconds(AMPLE))
     update = t.update(timeout=30)
     t.poll()
     t.until_event("WORKFLOW_TASK_TIMED_OUT")
@@ -536,7 +537,7 @@ def with_a_query(t):
     update = t.update()
     t.until_admitted()
     query = t.ask()
-    t.sleep(0.5)
+    t.settle()
     task = t.poll()
     results = {key: answered("both") for key in task.queries}
     finish(t, task, query_results=results)
@@ -544,10 +545,10 @@ def with_a_query(t):
     query.join()
 
 
-@script
+@script(seconds=3)
 def during_a_start_delay(t):
     """A workflow that has not begun."""
-    t.start(workflow_start_delay=seconds(2))
+    t.start(workflow_start_delay=seconds(AMPLE))
     update = t.update()
     t.until_admitted()
     t.describe()

@@ -1,8 +1,6 @@
 """Workflows that are held back by hand."""
 
-import time
-
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import (
     accept,
     at,
@@ -248,10 +246,10 @@ def a_task_in_flight_that_fails_later(t):
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=6)
 def a_task_in_flight_that_times_out(t):
     """Its time runs."""
-    t.start(workflow_task_timeout=seconds(1))
+    t.start(workflow_task_timeout=seconds(AMPLE))
     t.poll()
     pause(t)
     t.until_event("WORKFLOW_TASK_TIMED_OUT")
@@ -290,17 +288,17 @@ def a_task_in_flight_and_another_asked_for(t):
     t.step(complete_workflow())
 
 
-@script(seconds=5)
+@script(seconds=7)
 def a_sticky_task(t):
     """A task of a sticky worker waits; its time for being taken does not run."""
     t.start()
     announce(t)
     task = t.poll()
-    t.complete(task, start_timer(), **sticky(t, 1))
+    t.complete(task, start_timer(), **sticky(t, AMPLE))
     t.signal()
     pause(t)
     t.describe()
-    t.poll_sticky(timeout=4)
+    t.poll_sticky(timeout=AMPLE + 3)
     t.history()
     t.describe()
     unpause(t)
@@ -356,14 +354,15 @@ def an_activity_in_flight(t):
     t.step(complete_workflow())
 
 
-@script(seconds=5)
+@script(seconds=7)
 def an_activity_that_backs_off(t):
     """The back-off passes, and nothing is handed out."""
     t.start()
-    t.step(schedule_activity(t, retry_policy={**FAST, "initial_interval": seconds(1)}))
+    t.step(schedule_activity(t, retry_policy={**FAST, "initial_interval": seconds(AMPLE)}))
     t.fail_activity(t.poll_activity(), failure("first"))
     pause(t)
     t.describe()
+    t.sleep(AMPLE - 1)  # The poll outlasts the rest of the back-off.
     no_activity(t)
     t.describe()
     unpause(t)
@@ -387,16 +386,16 @@ def an_activity_that_backs_off_for_long(t):
     t.step(complete_workflow())
 
 
-@script
+@script(seconds=7)
 def time_outs_of_activities(t):
     """They run."""
     t.start()
     once = {"maximum_attempts": 1}
     t.step(
-        schedule_apart(t, "a", schedule_to_start_timeout=seconds(1)),
-        schedule_apart(t, "b", start_to_close_timeout=seconds(1.5), retry_policy=once),
-        schedule_apart(t, "c", heartbeat_timeout=seconds(2), retry_policy=once),
-        schedule_apart(t, "d", schedule_to_close_timeout=seconds(2.5), start_to_close_timeout=None),
+        schedule_apart(t, "a", schedule_to_start_timeout=seconds(AMPLE)),
+        schedule_apart(t, "b", start_to_close_timeout=seconds(AMPLE + 0.5), retry_policy=once),
+        schedule_apart(t, "c", heartbeat_timeout=seconds(AMPLE + 1), retry_policy=once),
+        schedule_apart(t, "d", schedule_to_close_timeout=seconds(2 * AMPLE + 1), start_to_close_timeout=None),
     )
     t.poll_activity(t.queue_of("b"))
     t.poll_activity(t.queue_of("c"))
@@ -447,11 +446,11 @@ def eager_activities(t):
     t.step(complete_workflow())
 
 
-@script
+@script(seconds=3)
 def timers(t):
     """They fire."""
     t.start()
-    t.step(start_timer("t", 1))
+    t.step(start_timer("t", AMPLE))
     pause(t)
     t.until_event("TIMER_FIRED")
     t.describe()
@@ -603,19 +602,19 @@ def before_any_task(t):
     t.terminate()
 
 
-@script(seconds=4)
+@script(seconds=6)
 def run_time_out(t):
     """It runs."""
-    t.start(workflow_run_timeout=seconds(1))
+    t.start(workflow_run_timeout=seconds(AMPLE))
     pause(t)
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")
     t.describe()
 
 
-@script(seconds=4)
+@script(seconds=5)
 def the_next_run(t):
     """Nobody has paused the run that follows."""
-    t.start(workflow_run_timeout=seconds(1), retry_policy={"initial_interval": seconds(1)})
+    t.start(workflow_run_timeout=seconds(AMPLE), retry_policy={"initial_interval": seconds(1)})
     pause(t)
     first = t.runs_of_id()[0]
     t.until(lambda: t.events(run_id=first)[-1].event_type == TIMED_OUT, "the end")
@@ -868,7 +867,7 @@ def waiting_for_the_end(t):
     t.step(start_timer())
     execution = {"workflow_id": t.id}
     end = t.background("GetWorkflowExecutionHistory", execution=execution, wait_new_event=True, **CLOSE_EVENT)
-    time.sleep(1)  # It leaves no trace.
+    t.settle()
     pause(t)
     end.join()
     t.terminate()

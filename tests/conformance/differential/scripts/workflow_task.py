@@ -1,6 +1,6 @@
 """The workflow task: scheduled, started, completed, and everything that ends it otherwise."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import complete_workflow, payloads, record_marker, schedule_activity, seconds, start_timer
 
 
@@ -169,30 +169,30 @@ def failed_with_a_too_large_message(t):
     t.fail_task(t.poll(), "GRPC_MESSAGE_TOO_LARGE", "too large")
 
 
-@script(seconds=3)
+@script(seconds=5)
 def times_out(t):
     """A task that is not completed in time is written as timed out; the late completion is refused."""
-    t.start(workflow_task_timeout=seconds(1))
+    t.start(workflow_task_timeout=seconds(AMPLE))
     task = t.poll()
     t.until_event("WORKFLOW_TASK_TIMED_OUT")
     t.complete(task, complete_workflow())
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=6)
 def times_out_twice(t):
     """The second time-out writes nothing; the third attempt completes."""
-    t.start(workflow_task_timeout=seconds(1))
+    t.start(workflow_task_timeout=seconds(AMPLE))
     t.poll()
     t.until_event("WORKFLOW_TASK_TIMED_OUT")
     t.poll()
     t.step(complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=5)
 def times_out_with_a_signal_behind_it(t):
     """The buffered signal is written after the time-out; then a normal task."""
-    t.start(workflow_task_timeout=seconds(1))
+    t.start(workflow_task_timeout=seconds(AMPLE))
     t.poll()
     t.signal()
     t.until_event("WORKFLOW_TASK_TIMED_OUT")

@@ -1,15 +1,15 @@
 """Time-outs of a run and of a whole chain of runs."""
 
-from ..case import script
+from ..case import AMPLE, script
 from ..commands import complete_workflow, continue_as_new, schedule_activity, seconds, start_timer
 
 FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
 
 
-@script(seconds=2)
+@script(seconds=4)
 def run(t):
     """A run that takes too long is closed; nothing is left to do in it."""
-    t.start(workflow_run_timeout=seconds(1))
+    t.start(workflow_run_timeout=seconds(AMPLE))
     t.step(start_timer(), schedule_activity(t))
     activity = t.poll_activity()
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")
@@ -19,10 +19,10 @@ def run(t):
     t.describe()
 
 
-@script(seconds=2)
+@script(seconds=4)
 def run_behind_a_started_task(t):
     """The started task is failed and the buffer written first."""
-    t.start(workflow_run_timeout=seconds(1))
+    t.start(workflow_run_timeout=seconds(AMPLE))
     task = t.poll()
     t.signal("kept")
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")
@@ -41,16 +41,16 @@ def run_that_never_started(t):
 def run_retried(t):
     """A run's time-out is retried under the workflow's policy."""
     # The second run has as long to hand its task out, also by a server that is busy.
-    t.start(workflow_run_timeout=seconds(2), retry_policy={**FAST, "maximum_attempts": 2})
+    t.start(workflow_run_timeout=seconds(AMPLE), retry_policy={**FAST, "maximum_attempts": 2})
     first = next(iter(t.runs))[2]
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT", run_id=first)
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=7)
 def run_retries_run_out(t):
     """The last attempt's time-out says why there is no other."""
-    t.start(workflow_run_timeout=seconds(1), retry_policy={**FAST, "maximum_attempts": 2})
+    t.start(workflow_run_timeout=seconds(AMPLE), retry_policy={**FAST, "maximum_attempts": 2})
     first = next(iter(t.runs))[2]
     last = t.until_event("WORKFLOW_EXECUTION_TIMED_OUT", run_id=first)
     successor = last.workflow_execution_timed_out_event_attributes.new_execution_run_id
@@ -66,29 +66,29 @@ def run_not_retried(t):
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT", run_id=first)
 
 
-@script(seconds=3)
+@script(seconds=5)
 def execution(t):
     """The time for the whole chain is over: the run is closed whatever its policy says."""
-    t.start(workflow_execution_timeout=seconds(1), retry_policy=FAST)
+    t.start(workflow_execution_timeout=seconds(AMPLE), retry_policy=FAST)
     first = next(iter(t.runs))[2]
     t.step()
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT", run_id=first)
     t.describe()
 
 
-@script(seconds=3)
+@script(seconds=4)
 def execution_over_a_chain(t):
     """The expiry is that of the first run, and successors inherit it."""
-    t.start(workflow_execution_timeout=seconds(3))
+    t.start(workflow_execution_timeout=seconds(AMPLE + 1))
     t.step(continue_as_new(t))
     t.step(start_timer())
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")
 
 
-@script(seconds=3)
+@script(seconds=5)
 def run_with_a_start_delay(t):
     """The delay is not part of the run's time."""
-    t.start(workflow_run_timeout=seconds(1), workflow_start_delay=seconds(1))
+    t.start(workflow_run_timeout=seconds(AMPLE), workflow_start_delay=seconds(AMPLE))
     t.describe()
     t.step(start_timer())
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")

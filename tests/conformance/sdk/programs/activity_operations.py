@@ -12,7 +12,9 @@ from temporalio.exceptions import ApplicationError
 from ..case import case, equal, until
 
 SOON = timedelta(seconds=30)
-BEAT = timedelta(seconds=2)
+BEAT = timedelta(seconds=10)
+# Left to itself the SDK sends a heartbeat only when four fifths of its time-out are over.
+OFTEN = timedelta(seconds=0.2)
 AGAIN = RetryPolicy(initial_interval=timedelta(milliseconds=200), backoff_coefficient=1)
 
 
@@ -64,7 +66,7 @@ async def started(handle):
 @case
 async def paused_while_it_runs(env):
     """The code is cancelled and can see why; after the unpause it is tried again with its heartbeat."""
-    async with env.worker([Works], [works_until_told]):
+    async with env.worker([Works], [works_until_told], max_heartbeat_throttle_interval=OFTEN):
         handle = await env.start(Works.run)
         execution = await started(handle)
         service = env.client.workflow_service
@@ -88,7 +90,7 @@ async def paused_while_it_runs(env):
 @case
 async def reset_while_it_runs(env):
     """The code is cancelled and can see why; it is tried again with its heartbeat."""
-    async with env.worker([Works], [works_until_told]):
+    async with env.worker([Works], [works_until_told], max_heartbeat_throttle_interval=OFTEN):
         handle = await env.start(Works.run)
         execution = await started(handle)
         await env.client.workflow_service.reset_activity(

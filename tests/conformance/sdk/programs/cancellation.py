@@ -11,7 +11,9 @@ from temporalio.workflow import ActivityCancellationType
 from ..case import case, equal, raises, until
 
 SOON = timedelta(seconds=30)
-BEAT = timedelta(seconds=2)
+BEAT = timedelta(seconds=10)
+# Left to itself the SDK sends a heartbeat only when four fifths of its time-out are over.
+OFTEN = timedelta(seconds=0.2)
 
 
 @activity.defn
@@ -63,6 +65,13 @@ class CleansUp:
 class Cancels:
     """Cancels an activity of its own, in one of the three ways."""
 
+    def __init__(self) -> None:
+        self.told = False
+
+    @workflow.signal
+    def now(self) -> None:
+        self.told = True
+
     @workflow.run
     async def run(self, activity_name: str, way: str) -> str:
         handle = workflow.start_activity(
@@ -71,7 +80,7 @@ class Cancels:
             heartbeat_timeout=BEAT,
             cancellation_type=ActivityCancellationType[way],
         )
-        await asyncio.sleep(0.5)
+        await workflow.wait_condition(lambda: self.told)
         handle.cancel()
         try:
             return await handle
@@ -112,11 +121,21 @@ class Passes:
 class Shields:
     @workflow.run
     async def run(self) -> str:
-        inside = asyncio.create_task(asyncio.sleep(1, "done inside"))
+        inside = asyncio.create_task(asyncio.sleep(3, "done inside"))
         try:
             return await asyncio.shield(inside)
         except asyncio.CancelledError:
             return "cancelled outside, " + await inside
+
+
+async def working(handle):
+    """Waits until the code of the workflow's activity runs."""
+
+    async def has_beaten():
+        pending = (await handle.describe()).raw_description.pending_activities
+        return any(it.HasField("heartbeat_details") for it in pending)
+
+    await until(has_beaten, "a heartbeat")
 
 
 async def running(env, handle):
@@ -165,15 +184,17 @@ async def workflow_cleans_up(env):
 async def activity_ways(env):
     """Try, wait, abandon: what the workflow gets, and when."""
     activities = [works_until_cancelled, refuses_to_stop]
-    async with env.worker([Cancels], activities):
+    async with env.worker([Cancels], activities, max_heartbeat_throttle_interval=OFTEN):
         for name, way, expected in (
             ("works_until_cancelled", "TRY_CANCEL", "CancelledError"),
             ("works_until_cancelled", "WAIT_CANCELLATION_COMPLETED", "CancelledError"),
             ("works_until_cancelled", "ABANDON", "CancelledError"),
             ("refuses_to_stop", "WAIT_CANCELLATION_COMPLETED", "finished all the same"),
         ):
-            result = await env.execute(Cancels.run, args=[name, way], id=env.id(f"{name}-{way}"))
-            equal((way, result), (way, expected))
+            handle = await env.start(Cancels.run, args=[name, way], id=env.id(f"{name}-{way}"))
+            await working(handle)
+            await handle.signal(Cancels.now)
+            equal((way, await handle.result()), (way, expected))
 
 
 @case
@@ -186,9 +207,9 @@ async def unstarted_activity(env):
 @case
 async def through_the_workflow(env):
     """From the workflow to the activity and back."""
-    async with env.worker([Passes], [works_until_cancelled]):
+    async with env.worker([Passes], [works_until_cancelled], max_heartbeat_throttle_interval=OFTEN):
         handle = await env.start(Passes.run)
-        await asyncio.sleep(1)
+        await working(handle)
         await handle.cancel()
         error = await raises(WorkflowFailureError, handle.result())
         assert isinstance(error.cause, CancelledError)
@@ -207,9 +228,9 @@ async def shielded(env):
 @case
 async def terminated(env):
     """Termination asks nobody; the activity's worker hears of it by its heartbeat."""
-    async with env.worker([Passes], [works_until_cancelled]):
+    async with env.worker([Passes], [works_until_cancelled], max_heartbeat_throttle_interval=OFTEN):
         handle = await env.start(Passes.run)
-        await asyncio.sleep(1)
+        await working(handle)
         await handle.terminate("detail", reason="because")
         error = await raises(WorkflowFailureError, handle.result())
         assert isinstance(error.cause, TerminatedError)

@@ -94,7 +94,7 @@ class Timeouts:
         seen = []
         for options in (
             {"start_to_close_timeout": timedelta(seconds=1)},
-            {"schedule_to_close_timeout": timedelta(seconds=1)},
+            {"schedule_to_close_timeout": timedelta(seconds=3)},
             {"start_to_close_timeout": SOON, "heartbeat_timeout": timedelta(seconds=1)},
         ):
             try:
@@ -124,7 +124,7 @@ class RetriedTimeout:
         return await workflow.execute_activity(
             beats_and_stops,
             start_to_close_timeout=SOON,
-            heartbeat_timeout=timedelta(seconds=1),
+            heartbeat_timeout=timedelta(seconds=3),
             retry_policy=FAST,
         )
 

@@ -119,7 +119,7 @@ async def failed(env):
 async def cancelled(env):
     """The worker hears of it by its heartbeats."""
     async with env.worker(activities=[until_cancelled], max_heartbeat_throttle_interval=timedelta(seconds=0.1)):
-        handle = await begin(env, until_cancelled, heartbeat_timeout=timedelta(seconds=2))
+        handle = await begin(env, until_cancelled, heartbeat_timeout=timedelta(seconds=10))
 
         async def started():
             return (await handle.describe()).last_started_time

@@ -102,9 +102,9 @@ async def condition_with_timeout(env):
 
         async def gave_up():
             events = (await handle.fetch_history()).events
-            return any(e.HasField("timer_fired_event_attributes") for e in events)
+            return sum(e.HasField("timer_started_event_attributes") for e in events) == 2
 
-        await until(gave_up, "the first timer to fire")
+        await until(gave_up, "the second try")
         await handle.signal(Patience.go)
         equal(await handle.result(), "at the second try")
 

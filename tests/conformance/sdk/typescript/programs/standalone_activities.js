@@ -96,7 +96,7 @@ test('failed', 'The caller gets the failure of the last attempt.', async (env) =
 
 test('cancelled', 'The worker hears of it by its heartbeats.', async (env) => {
   await env.withWorker({ activities, maxHeartbeatThrottleInterval: '100ms' }, async () => {
-    const handle = await begin(env, 'untilCancelled', [], { heartbeatTimeout: '2s' });
+    const handle = await begin(env, 'untilCancelled', [], { heartbeatTimeout: '10s' });
     await until('the start', async () => (await handle.describe()).lastStartedTime);
     await handle.cancel('enough');
     const cause = await failure(handle);

@@ -45,7 +45,7 @@ async function timesOut(options) {
 }
 
 async function heartbeats() {
-  const { beatsAndStops } = proxyActivities({ startToCloseTimeout: '20s', heartbeatTimeout: '1s', retry: FAST });
+  const { beatsAndStops } = proxyActivities({ startToCloseTimeout: '20s', heartbeatTimeout: '3s', retry: FAST });
   return await beatsAndStops();
 }
 
