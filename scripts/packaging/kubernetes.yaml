@@ -43,8 +43,7 @@ spec:
   serviceName: everlog-peers
   # No pod gets ready alone.
   podManagementPolicy: Parallel
-  # A change reaches a pod when you delete it, so that versions do not mix by accident.
-  updateStrategy: { type: OnDelete }
+  minReadySeconds: 10
   selector:
     matchLabels: { app: everlog }
   template:

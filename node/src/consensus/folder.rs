@@ -505,7 +505,7 @@ mod tests {
     /// A change of it, or of anything else that is stored, is a new form of the folder.
     #[test]
     fn an_identity_is_what_it_was() {
-        const GOLDEN: &str = include_str!("../../golden/identity-5.json");
+        const GOLDEN: &str = include_str!("../../golden/identity-6.json");
         let start = |number, token: &str, before: &str| Start {
             number,
             token: token.to_owned(),

@@ -83,7 +83,10 @@ pub async fn compare(clock: Clock, groups: Groups, peers: Peers, fitness: Fitnes
             members.extend(peers.known().into_iter().map(|(node, _)| node));
         }
         members.insert(me);
-        steering.look(&clock, ours, &others, members.len(), &fitness);
+        // As many nodes as can serve a shard can also tell the time, if no others answer.
+        let replicas = groups.iter().map(|group| group.voters().len()).max().filter(|most| *most > 0);
+        let counted = replicas.map_or(members.len(), |replicas| replicas.max(others.len() + 1));
+        steering.look(&clock, ours, &others, counted, &fitness);
         tokio::time::sleep(if steering.is_settled { LOOK_EVERY } else { FIRST_LOOK_EVERY }).await;
     }
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use everlog_cluster_tests::{
     cluster::{
         Cluster,
-        admin::{self, refused, wait_voters},
+        admin::{self, refused},
     },
     mix::{Mix, SETTINGS, client::Client, verdict::list},
     wait::until,
