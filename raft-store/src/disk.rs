@@ -38,6 +38,11 @@ pub trait Disk: Send + Sync + 'static {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Makes creations, renames and removals in a folder durable.
     fn sync_folder(&self, folder: &str) -> io::Result<()>;
+    /// How much more can be written, as far as that is known.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Locks the whole disk against other processes; `WouldBlock` if one of them has it.
     fn lock(&self, name: &str) -> io::Result<Lock>;
 }
@@ -90,6 +95,10 @@ impl OsDisk {
 }
 
 impl Disk for OsDisk {
+    fn free_bytes(&self) -> u64 {
+        rustix::fs::statvfs(&self.root).map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
     fn describe(&self) -> String {
         self.root.display().to_string()
     }

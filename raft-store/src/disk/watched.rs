@@ -94,6 +94,10 @@ impl WatchedDisk {
 }
 
 impl Disk for WatchedDisk {
+    fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes()
+    }
+
     fn describe(&self) -> String {
         self.disk.describe()
     }

@@ -337,7 +337,9 @@ impl Checkpointer {
                 || progress.trouble.is_some()
                 || checkpoints.is_large()
                 || last.elapsed() >= self.options.every;
-            let is_changed = self.tables.layers().marks != progress.durable;
+            // Rows that are imported move no mark.
+            let has_rows = self.tables.overlay_bytes() > 0;
+            let is_changed = has_rows || self.tables.layers().marks != progress.durable;
             drop(progress);
             if !is_due {
                 (self.tidy)(false);

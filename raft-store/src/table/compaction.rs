@@ -35,8 +35,8 @@ const NICENESS: i32 = 5;
 
 /// Tables are wasteful if this part of their rows are tombstones: with the rows below these, half is garbage.
 const TOMBSTONES_PART: u64 = 4;
-/// A few tombstones may hide large rows. They wait for so many intervals between checkpoints.
-const RECLAIM_ANYWAY_INTERVALS: u32 = 15;
+/// A few tombstones may hide large rows. For their sake so much is rewritten for each interval between checkpoints.
+const RECLAIM_ANYWAY_BYTES: u64 = 8 << 20;
 
 pub(crate) struct Compactor {
     pub(crate) tables: Tables,
@@ -91,7 +91,7 @@ impl Compactor {
         // Asking revokes idle pins, so it is asked only when they are in the way.
         let is_pinned = || self.tables.shared.checkpoints.pins.are_held();
         let rested = self.reclaimed.elapsed();
-        let may_reclaim = rested >= self.options.every;
+        let may_reclaim = rested >= self.options.every && self.shelf.has_room_for(&sorted);
         let has_base = self.tables.shared.is_base_used.load(Ordering::Acquire);
         let frees_base = may_reclaim && has_base && sorted.get(..1).is_some_and(is_wasteful);
         let is_too_much = frees_base || bytes.iter().sum::<u64>() > self.options.sorted_bytes_max;
@@ -104,9 +104,16 @@ impl Compactor {
             self.merge(&sorted[due.clone()], due.start == 0)?;
             return Ok(Step::Done);
         }
-        let is_overdue = rested / RECLAIM_ANYWAY_INTERVALS >= self.options.every
+        let intervals =
+            u32::try_from(bytes.iter().sum::<u64>() / RECLAIM_ANYWAY_BYTES + 1).unwrap_or(u32::MAX);
+        let is_overdue = rested / intervals >= self.options.every
             && sorted.iter().skip(1).any(|table| table.tombstones() > 0);
-        if may_reclaim && !self.is_settling && sorted.len() > 1 && (is_overdue || is_wasteful(&sorted)) {
+        if may_reclaim
+            && !frees_base
+            && !self.is_settling
+            && sorted.len() > 1
+            && (is_overdue || is_wasteful(&sorted))
+        {
             self.reclaimed = Instant::now();
             self.merge(&sorted, true)?;
             return Ok(Step::Done);

@@ -72,6 +72,13 @@ impl Shelf {
         Ok(NewFile { disk: self.disk.clone(), name, file, is_kept: AtomicBool::new(false) })
     }
 
+    /// Whether the rows that are left of these tables can be written again, with as much to spare.
+    pub(crate) fn has_room_for(&self, tables: &[Arc<SsTable>]) -> bool {
+        let sum = |of: fn(&SsTable) -> u64| tables.iter().map(|table| of(table)).sum::<u64>();
+        let left = sum(SsTable::rows).saturating_sub(2 * sum(SsTable::tombstones));
+        self.disk.free_bytes() / 2 > left * (sum(SsTable::bytes) / sum(SsTable::rows).max(1))
+    }
+
     /// Whether a file lies here.
     pub(crate) fn has(&self, file: &NewFile) -> bool {
         Arc::ptr_eq(&self.disk, &file.disk)

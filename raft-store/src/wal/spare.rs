@@ -29,8 +29,8 @@ struct State {
     ready: Option<Segment>,
     next: u64,
     is_wanted: bool,
-    /// The number of a segment that is to be small.
-    small: u64,
+    /// After the log has shrunk, its segments grow again step by step.
+    bytes_max: u64,
     /// Why no segment can be made for the time being.
     short: Option<String>,
     /// Why none will ever be made again.
@@ -68,8 +68,17 @@ impl Spares {
     pub(crate) fn new(ready: Option<Segment>, next: u64) -> Spares {
         let (short, failed, is_wanted) = (None, None, false);
         let (is_patient, maker_died, is_closing) = (true, false, false);
-        let state =
-            State { ready, next, is_wanted, small: 1, short, failed, maker_died, is_patient, is_closing };
+        let state = State {
+            ready,
+            next,
+            is_wanted,
+            bytes_max: u64::MAX,
+            short,
+            failed,
+            maker_died,
+            is_patient,
+            is_closing,
+        };
         Spares { state: Mutex::new(state), changed: Condvar::new() }
     }
 
@@ -93,8 +102,9 @@ impl Spares {
     /// The same, but a small one will do. Returns the number of the spare if it is there.
     pub(crate) fn want_small(&self) -> Option<u64> {
         let mut state = self.lock();
+        state.bytes_max = SMALL_SEGMENT_BYTES;
         if state.ready.is_none() {
-            (state.small, state.is_wanted) = (state.next, true);
+            state.is_wanted = true;
             self.changed.notify_all();
         }
         state.ready.as_ref().map(|ready| ready.number)
@@ -182,15 +192,16 @@ fn make_next(spares: &Spares, disk: &dyn Disk, segment_bytes: u64) -> bool {
     if state.is_closing {
         return false;
     }
-    let (number, small) = (state.next, state.small);
+    let (number, segment_bytes) = (state.next, segment_bytes.min(state.bytes_max));
     drop(state);
-    let bytes = if number == small { segment_bytes.min(SMALL_SEGMENT_BYTES) } else { segment_bytes };
+    let bytes = if number == 1 { segment_bytes.min(SMALL_SEGMENT_BYTES) } else { segment_bytes };
     let made = segment::create(disk, number, bytes);
     let mut state = spares.lock();
     match made {
         Ok(segment) => {
             state.ready = Some(segment);
             state.next += 1;
+            state.bytes_max = state.bytes_max.saturating_mul(2);
             state.is_wanted = false;
             if state.short.take().is_some() {
                 tracing::info!("the log can grow again");

@@ -68,24 +68,28 @@ fn make(router: &Router, config: &config::Backup, target: &mut Target, is_wanted
     if !(is_wanted || (is_due && router.leads(CLUSTER_SHARD))) {
         return Ok(());
     }
+    // Also before: the target may be full.
+    expire(target, &ours, config.keep)?;
     let base = newest.filter(|(_, chain)| *chain <= config.increments_max).map(|(header, _)| header);
     let (cut, _turn) = Handle::current().block_on(Cut::make(router, base))?;
     let header = target.save(|file| Ok(cut.write(file)?))?.header;
     tracing::info!(name = header.name(), base = header.base, "a backup was made");
     router.backups().status().newest = Some(header.time.proto().seconds);
-    ours.push(header);
-    expired(&ours, config.keep).iter().try_for_each(|name| target.remove(name))
+    let ours = target.of_cluster(&header.cluster_id)?.into_iter().filter(|it| it.time <= header.time);
+    expire(target, &ours.collect::<Vec<_>>(), config.keep)
 }
 
-/// The backups that the last `keep` do not need, the newest first: those that are left at any moment are whole.
-fn expired(backups: &[Header], keep: usize) -> Vec<String> {
-    let (mut needed, mut expired) = (BTreeSet::new(), Vec::new());
-    for (age, header) in backups.iter().rev().enumerate() {
-        if age < keep || needed.contains(&header.name()) {
-            needed.extend(header.base.clone());
-        } else {
-            expired.push(header.name());
+/// Removes the backups that the last `keep` do not need, the newest first: those that are left at any moment are whole.
+fn expire(target: &mut Target, backups: &[Header], keep: usize) -> Result<()> {
+    let (names, mut needed) = (backups.iter().rev().map(Header::name), BTreeSet::new());
+    for name in names.clone().take(keep) {
+        match target.chain(&name) {
+            Ok(chain) => needed.extend(chain),
+            Err(error) => {
+                tracing::warn!("older backups stay, since one that is kept is not whole: {error:#}");
+                return Ok(());
+            }
         }
     }
-    expired
+    names.filter(|name| !needed.contains(name)).try_for_each(|name| target.remove(&name))
 }

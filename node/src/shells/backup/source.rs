@@ -85,8 +85,11 @@ async fn pin(router: &Router, id: u64, since: &[End]) -> Result<SourceReply, Rej
         let mut continues = false;
         if let Some(since) = since.get(usize::from(shard)) {
             // A single node that was put back to an old copy has other entries at the same indexes.
-            let is_same =
-                since.hash.zip(hash(router, shard, since.index).await).is_none_or(|(was, is)| was == is);
+            // Without a hash, only a shard that has not moved is known to be the same.
+            let is_same = since.index == index && since.hash.is_none()
+                || hash(router, shard, since.index)
+                    .await
+                    .map_or(since.index == index, |is| since.hash == Some(is));
             continues =
                 is_same && (router.group(shard)?.status().purged_index..=index).contains(&since.index);
         }

@@ -196,7 +196,11 @@ async fn upload(store: &Arc<dyn ObjectStore>, key: Key, mut file: File) -> Resul
     let part = PIECE_BYTES.max(file.metadata()?.len() / PARTS_MAX) as usize;
     let mut object = BufWriter::with_capacity(store.clone(), key, part).with_max_concurrency(2);
     let mut file = tokio::io::BufReader::with_capacity(part, tokio::fs::File::from_std(file));
-    tokio::io::copy_buf(&mut file, &mut object).await?;
+    if let Err(error) = tokio::io::copy_buf(&mut file, &mut object).await {
+        // The first error says more than one of this.
+        let _ = object.abort().await;
+        return Err(error.into());
+    }
     Ok(object.shutdown().await?)
 }
 

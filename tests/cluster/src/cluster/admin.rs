@@ -90,7 +90,8 @@ pub async fn restore(cluster: &mut Cluster, backup: &Path) -> Result<()> {
     let (first, backup) = (cluster.node(1), backup.to_string_lossy());
     first.arguments =
         ["--set=peers=[]", "--set=bootstrap_expect=0", "--set=raft.shards=5"].map(str::to_owned).into();
-    first.offline(&["restore", &backup]).await?;
+    // A large backup takes many checkpoints.
+    first.offline(&["restore", &backup, "--set=store.checkpoint_bytes=32768"]).await?;
     refused(first.offline(&["restore", &backup]).await, "is not empty")?;
     first.start()?;
     cluster.wait_ready().await
