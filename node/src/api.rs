@@ -8,6 +8,7 @@
 //!
 //! What is deliberately absent: the log, actors, queues. The frontend doesn't know what a log is.
 
+pub mod auth;
 pub mod backend;
 pub mod call;
 pub mod checks;
@@ -26,9 +27,16 @@ mod testing;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use self::http::Http;
+use crate::base::{audit, tls::Remote};
+use auth::{Authenticator, Caller, Need};
+use axum::{
+    extract::Request,
+    middleware::{self, Next},
+};
 use backend::{Backend, Namespace};
 use checks::dynamic_config::{ApiLimits, DynamicConfig};
 use checks::rate::RateLimits;
+use everlog_engine::base::access::Role;
 use everlog_proto::PUBLIC_DESCRIPTORS;
 use grpc::held::HeldBytes;
 use grpc::service::{OPERATOR_SERVICE, OperatorApi, TEST_SERVICE, TestApi, WORKFLOW_SERVICE, WorkflowApi};
@@ -36,6 +44,8 @@ use tonic::{Status, codec::CompressionEncoding, server::NamedService, service::R
 use tonic_health::{pb::health_server::HealthServer, server::HealthService};
 use tonic_reflection::server::Error as ReflectionError;
 use ui::Ui;
+
+const OPERATION_CHARS_MAX: usize = 60;
 
 /// Counts and times the calls. The figures are `service_requests`, `service_latency` and
 /// `service_error_with_type`, by operation.
@@ -59,6 +69,7 @@ pub struct Shared {
     pub dynamic: Arc<DynamicConfig>,
     pub observer: Arc<dyn Observer>,
     pub rates: RateLimits,
+    pub authenticator: Option<Authenticator>,
     pub held: HeldBytes,
 }
 
@@ -100,11 +111,12 @@ pub struct Frontend {
 impl Frontend {
     pub fn new(
         backend: Arc<dyn Backend>,
+        authenticator: Option<Authenticator>,
         dynamic: Arc<DynamicConfig>,
         observer: Arc<dyn Observer>,
     ) -> Frontend {
         let (rates, held) = (RateLimits::default(), HeldBytes::default());
-        Frontend { shared: Arc::new(Shared { backend, dynamic, observer, rates, held }) }
+        Frontend { shared: Arc::new(Shared { backend, dynamic, observer, rates, held, authenticator }) }
     }
 
     /// The services of the public port: the API and reflection. Health is the node's own.
@@ -143,9 +155,30 @@ impl Frontend {
     }
 
     /// The Web UI: its files from a folder, and the API as it expects it.
-    pub fn ui(&self, assets: &Path) -> axum::Router {
-        let ui = Ui::new(Http::new(self.shared.clone()), assets);
-        axum::Router::new().fallback(move |request| ui.clone().serve(request))
+    pub fn ui(&self, assets: &Path) -> anyhow::Result<axum::Router> {
+        let ui = Ui::new(Http::new(self.shared.clone()), assets).with_login()?;
+        Ok(axum::Router::new().fallback(move |request| ui.clone().serve(request)))
+    }
+
+    /// Lets only readers of the whole cluster get these routes, and only its admins do more.
+    pub fn for_operators(&self, routes: axum::Router) -> axum::Router {
+        let shared = self.shared.clone();
+        routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
+            let (shared, (head, body)) = (shared.clone(), request.into_parts());
+            async move {
+                let need =
+                    Need::Role(if head.method == ::http::Method::GET { Role::Read } else { Role::Admin });
+                let operation: String = head.uri.path().chars().take(OPERATION_CHARS_MAX).collect();
+                let caller =
+                    Caller::of(&shared, &operation, need, &head.headers, &Remote::of(&head.extensions)).await;
+                match caller.and_then(|caller| caller.check(&shared, need, None)) {
+                    Ok(attempt) => {
+                        Ok(audit::on_behalf(attempt, next.run(Request::from_parts(head, body))).await)
+                    }
+                    Err(status) => Err((::http::StatusCode::FORBIDDEN, status.message().to_owned())),
+                }
+            }
+        }))
     }
 
     /// The services for calls that other nodes forward. They must not be reachable by clients.

@@ -19,13 +19,17 @@ macro_rules! say {
     ($($text:tt)*) => { $crate::cli::print(format_args!("{}\n", format_args!($($text)*))) };
 }
 
+mod audit;
 mod backup;
+mod cert;
 mod cluster;
 #[cfg(feature = "demo")]
 mod demo;
 pub mod dev;
 mod join;
+mod key;
 mod official;
+mod operator;
 mod replay;
 mod server;
 
@@ -61,6 +65,12 @@ enum Command {
     },
     /// Make the first node of a new cluster from a backup.
     Restore(backup::Restore),
+    /// Make a certificate, and an authority that signs it.
+    Cert(cert::Options),
+    /// Make, list or revoke API keys.
+    Key(key::Options),
+    /// Show who did what.
+    Audit(audit::Options),
     /// Check that a worker still replays recorded histories.
     Replay(replay::Options),
     /// Show or check a configuration.
@@ -109,6 +119,9 @@ pub fn main() -> ExitCode {
         Command::Cluster(options) => cluster::run(options),
         Command::Backup { command } => backup::run(command),
         Command::Restore(options) => backup::restore(options),
+        Command::Cert(options) => cert::run(options),
+        Command::Key(options) => key::run(options),
+        Command::Audit(options) => audit::run(options),
         Command::Replay(options) => replay::run(options),
         Command::Config { command } => show(command),
     };

@@ -21,6 +21,7 @@ use tonic::service::Routes;
 use crate::base::config::Config;
 use crate::base::fitness::{self, Cause, Fitness, Grade};
 use crate::base::metrics::{self, Health, Metrics};
+use crate::base::tls::Tls;
 use crate::consensus::folder::Folder;
 use crate::consensus::peer::{self, Handlers, Identity, Peers, Source};
 use crate::consensus::raft::{self, Bootstrap, Group, Groups, Obstacles, Recovery};
@@ -177,7 +178,9 @@ pub async fn run(
         metrics: metrics_port.address(),
     };
     let health_routes = metrics::routes(metrics.clone(), health.clone());
-    let connections = metrics_port.listen(shares.metrics, &figures)?;
+    let [api_tls, web_tls, metrics_tls, peer_tls] = load_tls(&config)?;
+    peer::dial_with(peer_tls.clone());
+    let connections = metrics_port.listen(shares.metrics, &figures)?.with_tls(metrics_tls);
     tokio::spawn(web::serve_plainly(connections, health_routes, closed.clone()));
 
     folder.count_start(clock.unique_id())?;
@@ -235,13 +238,13 @@ pub async fn run(
     };
 
     let peer_routes = peer::routes(&peers, Arc::new(groups.clone()), admin);
-    let peer_connections = peer_port.listen(shares.peer, &figures)?;
+    let peer_connections = peer_port.listen(shares.peer, &figures)?.with_tls(peer_tls);
     let peer_server = tokio::spawn(api::serve_peers(peer_connections, peer_routes, closed.clone()));
 
     let services = application.start(node.clone())?;
     let _installed = peers.install(services.handlers);
     let age = Duration::from_secs(config.api.connection_age_seconds.into());
-    let connections = api_port.listen(shares.api, &figures)?.with_age(age);
+    let connections = api_port.listen(shares.api, &figures)?.with_age(age).with_tls(api_tls);
     let api_server =
         api::serve(connections, services.api, health.clone(), stopping.clone(), api_closed.clone());
     let api_server = tokio::spawn(api_server);
@@ -249,8 +252,8 @@ pub async fn run(
     for (port, routes, share) in [(http_port, services.http, shares.http), (ui_port, services.ui, shares.ui)]
     {
         let Some(port) = port else { continue };
-        let is_local = !config.insecure && port.address().ip().is_loopback();
-        let connections = port.listen(share, &figures)?;
+        let is_local = !config.insecure && !config.is_api_protected() && port.address().ip().is_loopback();
+        let connections = port.listen(share, &figures)?.with_age(age).with_tls(web_tls.clone());
         let (stopping, closed) = (stopping.clone(), api_closed.clone());
         web_servers.push(tokio::spawn(web::serve(connections, routes, is_local, stopping, closed)));
     }
@@ -386,6 +389,12 @@ pub async fn run(
             Err(anyhow::anyhow!("the stop took longer than {STOP_TIMEOUT:?} and was cut short"))
         }
     }
+}
+
+/// For gRPC, for HTTP and the Web UI, for monitoring, and for peers.
+pub(crate) fn load_tls(config: &Config) -> anyhow::Result<[Option<Arc<Tls>>; 4]> {
+    let [api, metrics, peer] = [&config.api.tls, &config.metrics.tls, &config.peer.tls].map(Option::as_ref);
+    Ok([Tls::new(api, "h2")?, Tls::new(api, "http/1.1")?, Tls::new(metrics, "http/1.1")?, Tls::mutual(peer)?])
 }
 
 /// Fails if a port of the node is in use.

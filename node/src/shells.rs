@@ -6,6 +6,7 @@
 
 pub mod apart;
 pub mod ask;
+pub mod audit;
 pub mod backend;
 pub mod backup;
 pub mod barrier;

@@ -1,5 +1,7 @@
 //! Words and tools that all rooms share: time, keys, bytes, rows, bounds, refusals.
 
+pub mod access;
+pub mod audit;
 pub mod codec;
 pub mod event;
 pub mod fairness;

@@ -8,6 +8,7 @@
 //!
 //! Absent on purpose: who leads what, and who is alive. That is Raft's knowledge and goes stale in a log.
 
+mod api_keys;
 mod attributes;
 pub mod batches;
 mod describe;
@@ -39,6 +40,7 @@ use crate::base::{
 };
 
 pub use self::{
+    api_keys::ApiKey,
     describe::Features,
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeId, NodeInfo, refound},
@@ -85,6 +87,8 @@ pub struct Cluster {
     pub purges: BTreeMap<String, Time>,
     /// Nexus endpoints, by id.
     pub endpoints: BTreeMap<String, Arc<Endpoint>>,
+    /// By name.
+    pub api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
     /// Name to id: indexes, not stored.
     names: BTreeMap<String, String>,
     endpoint_names: BTreeMap<String, String>,
@@ -185,6 +189,32 @@ pub enum Request {
     DeleteEndpoint {
         id: String,
     },
+    CreateApiKey(ApiKey),
+    RevokeApiKey {
+        name: String,
+    },
+}
+
+impl Request {
+    /// The thing that it is about, for the audit log. Empty if that is a namespace.
+    pub fn subject(&self) -> String {
+        match self {
+            Request::Join { node, .. } | Request::Announce { node } => format!("node {}", node.name),
+            Request::Drain { node, .. } | Request::Resume { node } | Request::Remove { node, .. } => {
+                format!("node {node}")
+            }
+            Request::ConfigureTaskQueue { request, .. } => format!("queue {}", request.task_queue),
+            Request::StartBatch { request, .. } => format!("batch {}", request.job_id),
+            Request::StopBatch { job_id, .. } => format!("batch {job_id}"),
+            Request::CreateEndpoint(spec) | Request::UpdateEndpoint { spec, .. } => {
+                format!("endpoint {}", spec.name)
+            }
+            Request::DeleteEndpoint { id } => format!("endpoint {id}"),
+            Request::CreateApiKey(key) => format!("key {} for {}", key.name, key.permissions.join(" ")),
+            Request::RevokeApiKey { name } => format!("key {name}"),
+            _ => String::new(),
+        }
+    }
 }
 
 /// Variants are only ever appended, and their contents never change: entries of all releases stay readable.
@@ -220,6 +250,10 @@ pub enum Fact {
     Endpoint(Endpoint),
     EndpointDeleted {
         id: String,
+    },
+    ApiKey(ApiKey),
+    ApiKeyRevoked {
+        name: String,
     },
 }
 
@@ -294,6 +328,8 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
             endpoints::update(cluster, id, *version, spec, stamp)
         }
         Request::DeleteEndpoint { id } => endpoints::delete(cluster, id),
+        Request::CreateApiKey(key) => api_keys::create(cluster, key),
+        Request::RevokeApiKey { name } => api_keys::revoke(cluster, name),
     }
 }
 
@@ -322,6 +358,8 @@ pub fn evolve(cluster: &mut Cluster, fact: &Fact) {
         }
         Fact::Endpoint(endpoint) => cluster.put_endpoint(endpoint.clone()),
         Fact::EndpointDeleted { id } => cluster.drop_endpoint(id),
+        Fact::ApiKey(key) => cluster.put_api_key(key.clone()),
+        Fact::ApiKeyRevoked { name } => drop(Arc::make_mut(&mut cluster.api_keys).remove(name)),
     }
 }
 

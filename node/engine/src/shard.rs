@@ -40,6 +40,7 @@ pub use self::{
 };
 use crate::{
     base::{
+        audit::Attempt,
         fairness::Fairness,
         key::{RunKey, WorkflowKey},
         reject::Reject,
@@ -76,6 +77,12 @@ pub enum Input {
     Request {
         call: Call,
         request: SubjectRequest,
+    },
+    /// A request that the audit log is to have.
+    Attempt {
+        call: Call,
+        request: SubjectRequest,
+        attempt: Box<Attempt>,
     },
     /// What a workflow answered to [`Output::Ask`].
     Answered {
@@ -276,6 +283,10 @@ impl Shard {
             Input::Lead { term, seed } => self.lead(now, term, seed, world),
             Input::Follow => self.follow(),
             Input::Request { call, request } => self.request(now, call, request, world),
+            Input::Attempt { call, request, attempt } => {
+                proposer.expect(call, *attempt);
+                self.request(now, call, request, world);
+            }
             Input::Forget { call, subject } => match &subject {
                 Subject::Workflow(key) => self.workflows.forget(now, call, key, proposer),
                 Subject::Schedule(key) => self.schedules.forget(now, call, key, proposer),

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everlog_engine::{
-    base::{key::RunKey, reject::Reject, time::Time},
+    base::{audit::Act, key::RunKey, reject::Reject, time::Time},
     cluster::{self, Cluster},
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
     runs::reply::{Reply, WorkflowTaskReply},
@@ -55,6 +55,9 @@ pub trait Backend: Send + Sync + 'static {
     fn time_skipping(&self) -> Option<&TimeSkipping> {
         None
     }
+
+    /// Writes a call that reached no shard into the audit log, soon.
+    fn record(&self, _act: Act) {}
 
     /// Whether the disks are so full that no new work is taken.
     fn is_short_of_room(&self) -> bool {

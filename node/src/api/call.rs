@@ -9,7 +9,12 @@ use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
-use crate::api::{Shared, backend::Namespace, grpc::version::Client};
+use crate::api::{
+    Shared,
+    auth::{Caller, Need},
+    backend::Namespace,
+    grpc::version::Client,
+};
 
 /// The encoded message of an answer, or a refusal.
 pub type Answer = Result<Bytes, Status>;
@@ -26,6 +31,8 @@ pub struct Call {
     /// What another node has to know besides the message.
     pub metadata: MetadataMap,
     pub client: Client,
+    pub caller: Caller,
+    pub need: Need,
     /// When the caller stops waiting, if it said so.
     pub deadline: Option<Instant>,
     /// Another node sent it here. It is answered here or nowhere.

@@ -20,10 +20,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::api::{
-    Shared, call,
+    Shared,
+    auth::{Caller, Need},
+    call,
     grpc::{service, version::SERVER_VERSION},
 };
 use crate::base::bounds::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::base::tls::Remote;
 
 mod answer;
 mod json;
@@ -44,17 +47,32 @@ const CLIENT_NAME: &str = "temporal-server-http";
 /// Headers with this prefix are headers of the call.
 const CALL_HEADER_PREFIX: &str = "grpc-metadata-";
 /// Headers that are headers of the call without a prefix.
-const CALL_HEADERS: [&str; 2] = ["client-name", "client-version"];
+const CALL_HEADERS: [&str; 3] = ["authorization", "client-name", "client-version"];
 
 /// The HTTP API of one node. A cheap handle.
 #[derive(Clone)]
 pub struct Http {
     shared: Arc<Shared>,
+    /// Of the request that this copy answers.
+    remote: Remote,
 }
 
 impl Http {
     pub(super) fn new(shared: Arc<Shared>) -> Http {
-        Http { shared }
+        Http { shared, remote: Remote::default() }
+    }
+
+    pub(super) fn for_request(self, request: &Request<Body>) -> Http {
+        Http { remote: Remote::of(request.extensions()), ..self }
+    }
+
+    /// Who calls with these headers. Nothing is refused or recorded.
+    pub(super) async fn caller(&self, headers: &HeaderMap) -> Option<Caller> {
+        Caller::of(&self.shared, "", Need::Nothing, headers, &self.remote).await.ok()
+    }
+
+    pub(super) fn has_roles(&self) -> bool {
+        self.shared.authenticator.is_some()
     }
 
     /// Answers a request of the HTTP port.
@@ -77,7 +95,7 @@ impl Http {
                 let mut headers = call_headers(request.headers());
                 headers.entry("client-name").or_insert(HeaderValue::from_static(CLIENT_NAME));
                 headers.entry("client-version").or_insert(HeaderValue::from_static(SERVER_VERSION));
-                self.call(request, headers, style).await
+                self.for_request(&request).call(request, headers, style).await
             }
         }
     }
@@ -176,6 +194,7 @@ impl Http {
             return Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
         }
         let (head, body) = request.into_parts();
+        let caller = service::caller(&self.shared, &route.path, headers, &self.remote).await?;
         let body = match route.body {
             routes::Body::None => Bytes::new(),
             _ => read(body).await?,
@@ -193,7 +212,7 @@ impl Http {
             let text = format!("grpc: received message larger than max ({size} vs. {FORWARDED_BYTES_MAX})");
             return Err(Status::resource_exhausted(text));
         }
-        let bytes = service::ask(self.shared, &route.path, headers, message.into()).await?;
+        let bytes = service::ask(self.shared, caller, &route.path, headers, message.into()).await?;
         DynamicMessage::decode(route.output.clone(), bytes)
             .map_err(|error| Status::internal(format!("the answer cannot be read: {error}")))
     }

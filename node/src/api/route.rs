@@ -126,6 +126,7 @@ async fn forward(call: &Call, slot: u16, repeat: Repeat, node: u64) -> Result<By
     let backend = &call.shared.backend;
     let mut metadata = call.metadata.clone();
     crate::base::traces::propagate(&mut metadata);
+    crate::api::auth::propagate(&mut metadata);
     let mut answer = backend.forward(node, call.path, call.message.clone(), metadata, timeout);
     let answer = loop {
         tokio::select! {

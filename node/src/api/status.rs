@@ -179,6 +179,12 @@ fn state_name(state: NamespaceState) -> &'static str {
     }
 }
 
+/// The one answer to a credential that is missing, wrong or too weak (common/authorization/interceptor.go).
+pub fn unauthorized() -> Status {
+    let detail = everlog_proto::api::errordetails::v1::PermissionDeniedFailure::default();
+    detailed(Code::PermissionDenied, "Request unauthorized.", &detail)
+}
+
 pub fn rate_limited() -> Status {
     exhausted(
         "namespace rate limit exceeded",

@@ -189,6 +189,7 @@ impl Fake {
             backend: fake.clone(),
             dynamic: Arc::new(dynamic),
             observer: Arc::new(NoObserver),
+            authenticator: None,
             rates: RateLimits::default(),
             held: HeldBytes::default(),
         };

@@ -6,7 +6,7 @@
 //!
 //! `guard` keeps pages of other sites out, `assets` reads files, `markdown` shows what users wrote.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -16,10 +16,12 @@ use crate::api::http::{Http, Style};
 
 mod assets;
 mod guard;
+mod login;
 mod markdown;
 mod unpack;
 
 use assets::Assets;
+use login::Login;
 pub use unpack::unpack;
 
 /// The release of the UI that this was tried with; it shows it, and says it when it calls.
@@ -38,14 +40,26 @@ const STYLE: Style = Style {
 pub(super) struct Ui {
     http: Http,
     assets: Assets,
+    login: Option<Arc<Login>>,
 }
 
 impl Ui {
     pub(super) fn new(http: Http, assets: &Path) -> Ui {
-        Ui { http, assets: Assets::new(assets) }
+        Ui { http, assets: Assets::new(assets), login: None }
     }
 
-    pub(super) async fn serve(self, request: Request<Body>) -> Response<Body> {
+    /// With a login, if the environment asks for one.
+    pub(super) fn with_login(self) -> anyhow::Result<Ui> {
+        let login = Login::new()?.map(Arc::new);
+        anyhow::ensure!(
+            login.is_none() || self.http.has_roles(),
+            "TEMPORAL_AUTH_ENABLED protects nothing without `[auth.jwt]`"
+        );
+        Ok(Ui { login, ..self })
+    }
+
+    pub(super) async fn serve(mut self, request: Request<Body>) -> Response<Body> {
+        self.http = self.http.for_request(&request);
         let cookie = guard::cookie(request.headers());
         let mut response = match guard::check(request.method(), request.headers(), cookie.as_deref()) {
             Ok(()) => self.answer(request).await,
@@ -55,7 +69,7 @@ impl Ui {
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(header::X_FRAME_OPTIONS, HeaderValue::from_static("SAMEORIGIN"));
         if cookie.is_none() {
-            headers.insert(header::SET_COOKIE, guard::new_cookie());
+            headers.append(header::SET_COOKIE, guard::new_cookie());
         }
         response
     }
@@ -63,7 +77,13 @@ impl Ui {
     async fn answer(self, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path();
         if path == "/api/v1/settings" {
-            return json(StatusCode::OK, &settings());
+            let caller = self.http.caller(&request.into_parts().0.headers).await;
+            // The UI asks before it has renewed a token that has ended.
+            let may_write = caller.is_none_or(|caller| caller.is_stranger() || caller.may_write_anywhere());
+            return json(StatusCode::OK, &settings(self.login.is_some(), may_write));
+        }
+        if let Some(login) = self.login.as_ref().filter(|_| path.starts_with("/auth/")) {
+            return login.answer(request.into_parts().0).await;
         }
         if path.starts_with(API) {
             return self.call(request).await;
@@ -82,14 +102,32 @@ impl Ui {
         let mut headers = HeaderMap::new();
         headers.insert("client-name", HeaderValue::from_static(CLIENT_NAME));
         headers.insert("client-version", HeaderValue::from_static(UI_VERSION));
-        if let Some(timeout) = request.headers().get("grpc-timeout") {
-            headers.insert("grpc-timeout", timeout.clone());
+        for name in ["grpc-timeout", "authorization"] {
+            request.headers().get(name).map(|value| headers.insert(name, value.clone()));
         }
-        match raw_history(request.uri().path()) {
-            Some(path) if request.method() == Method::GET => self.http.history(&path, headers, STYLE).await,
-            _ => self.http.call(request, headers, STYLE).await,
+        let mut response = match raw_history(request.uri().path()) {
+            Some(path) if request.method() == Method::GET => {
+                self.http.clone().history(&path, headers.clone(), STYLE).await
+            }
+            _ => self.http.clone().call(request, headers.clone(), STYLE).await,
+        };
+        // Only this status makes the UI renew its token.
+        if response.status() == StatusCode::FORBIDDEN
+            && self.http.caller(&headers).await.is_some_and(|it| it.is_stranger())
+        {
+            *response.status_mut() = StatusCode::UNAUTHORIZED;
         }
+        response
     }
+}
+
+/// A variable of the environment, as the UI's own server reads it.
+fn variable(name: &str) -> String {
+    std::env::var(format!("TEMPORAL_{name}")).unwrap_or_default()
+}
+
+fn is_set(name: &str) -> bool {
+    variable(name) == "true"
 }
 
 /// The path of a run's history in the API, if the path is that of all its events in one piece:
@@ -106,9 +144,9 @@ fn raw_history(path: &str) -> Option<String> {
 }
 
 /// What the UI asks before anything else: what it may show.
-fn settings() -> serde_json::Value {
+fn settings(has_login: bool, may_write: bool) -> serde_json::Value {
     json!({
-        "Auth": { "Enabled": false, "Options": null, "RedirectToProvider": false },
+        "Auth": { "Enabled": has_login, "Options": null, "RedirectToProvider": is_set("AUTH_REDIRECT_TO_PROVIDER") },
         "DefaultNamespace": "",
         "ShowTemporalSystemNamespace": false,
         "NavCollapsedByDefault": false,
@@ -116,14 +154,14 @@ fn settings() -> serde_json::Value {
         // A server should not make its users' browsers call somebody else.
         "DisableNewsFetch": true,
         "Codec": {
-            "Endpoint": "",
-            "PassAccessToken": false,
-            "IncludeCredentials": false,
+            "Endpoint": variable("CODEC_ENDPOINT"),
+            "PassAccessToken": is_set("CODEC_PASS_ACCESS_TOKEN"),
+            "IncludeCredentials": is_set("CODEC_INCLUDE_CREDENTIALS"),
             "DefaultErrorMessage": "",
             "DefaultErrorLink": "",
         },
         "Version": UI_VERSION,
-        "DisableWriteActions": false,
+        "DisableWriteActions": !may_write,
         "WorkflowTerminateDisabled": false,
         "WorkflowCancelDisabled": false,
         "WorkflowSignalDisabled": false,

@@ -16,8 +16,10 @@ use serde::{Deserialize, Serialize};
 use crate::base::bounds::APPEND_BYTES_MAX;
 
 mod load;
+mod security;
 
 pub use load::{ENVIRONMENT_PREFIX, Error, load};
+pub use security::{Auth, Jwt, Mode, PEER_NAME, Tls};
 
 /// Most shards of a cluster: the cost of an idle group is paid by every node, all the time.
 pub const SHARDS_MAX: u64 = 64;
@@ -46,7 +48,11 @@ pub struct Config {
     pub insecure: bool,
     /// The feature level rises when all nodes have run a newer version for so long. 0 only by command.
     pub upgrade_after_seconds: u64,
+    /// Records of the audit log are kept for so long. 0 for ever.
+    pub audit_days: u32,
     pub api: Api,
+    /// Without it, everybody may do everything.
+    pub auth: Option<Auth>,
     pub peer: Peer,
     pub metrics: MetricsPort,
     pub ui: Ui,
@@ -76,6 +82,8 @@ pub struct Api {
     pub connections_max: usize,
     /// A client is asked to connect anew after about so long, so that clients spread over the nodes again. 0 never.
     pub connection_age_seconds: u32,
+    /// For gRPC, HTTP and the Web UI.
+    pub tls: Option<Tls>,
 }
 
 /// The port where nodes talk to each other and operators talk to a node.
@@ -87,18 +95,7 @@ pub struct Peer {
     /// What other nodes are told to connect to. Empty means `listen`.
     pub advertise: String,
     pub connections_max: usize,
-    pub tls: Option<PeerTls>,
-}
-
-/// Certificates for the peer port. The shape is settled; serving with them is still to come, and a
-/// node that is given them refuses to start rather than talk in the clear.
-#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
-#[serde(deny_unknown_fields)]
-pub struct PeerTls {
-    pub certificate: PathBuf,
-    pub key: PathBuf,
-    /// Who must have signed the other side's certificate.
-    pub authority: PathBuf,
+    pub tls: Option<Tls>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
@@ -107,6 +104,7 @@ pub struct MetricsPort {
     #[serde(deserialize_with = "resolved")]
     pub listen: SocketAddr,
     pub connections_max: usize,
+    pub tls: Option<Tls>,
 }
 
 /// The port of the Web UI, and of the cluster's own page.
@@ -225,6 +223,8 @@ impl Default for Config {
             bootstrap_expect: 0,
             insecure: false,
             api: Api::default(),
+            auth: None,
+            audit_days: 90,
             peer: Peer::default(),
             metrics: MetricsPort::default(),
             ui: Ui::default(),
@@ -247,6 +247,7 @@ impl Default for Api {
             advertise: String::new(),
             connections_max: 0,
             connection_age_seconds: 300,
+            tls: None,
         }
     }
 }
@@ -260,7 +261,7 @@ impl Default for Peer {
 
 impl Default for MetricsPort {
     fn default() -> Self {
-        Self { listen: SocketAddr::from(([127, 0, 0, 1], 7433)), connections_max: 0 }
+        Self { listen: SocketAddr::from(([127, 0, 0, 1], 7433)), connections_max: 0, tls: None }
     }
 }
 
@@ -375,27 +376,7 @@ impl Config {
             "peer.advertise",
             "must say where the other nodes reach this one",
         )?;
-        require(self.peer.tls.is_none(), "peer.tls", "is not supported yet")?;
-        require(
-            self.insecure || self.peer.listen.ip().is_loopback(),
-            "peer.listen",
-            "can be reached by other machines and has no TLS; use a loopback address, or `insecure = true` \
-             in a network that you trust",
-        )?;
-        let is_safe = |listen: SocketAddr| self.insecure || listen.ip().is_loopback();
-        for (key, listen) in [
-            ("api.listen", Some(self.api.listen)),
-            ("api.http_listen", self.api.http_listen),
-            ("ui.listen", self.ui.listen),
-        ] {
-            require(
-                listen.is_none_or(is_safe),
-                key,
-                "can be reached by other machines and has no TLS; use a loopback address, or `insecure = true` \
-                 in a network that you trust",
-            )?;
-        }
-        Ok(())
+        self.validate_security()
     }
 
     /// All nodes of the cluster to be formed; this one alone if no peers are configured.

@@ -34,7 +34,7 @@ pub fn start(node: u64) -> anyhow::Result<Option<SdkTracerProvider>> {
     if is_off || ENDPOINTS.iter().all(|name| variable(name).is_empty()) {
         return Ok(None);
     }
-    super::prepare_tls();
+    super::tls::prepare();
     let mut resource =
         Resource::builder().with_attribute(KeyValue::new("service.instance.id", node.to_string()));
     if variable("OTEL_SERVICE_NAME").is_empty() {

@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 
 use super::{
     cluster::{ask, connect, plain, request},
+    operator::AnyNode,
     server::{NodeOptions, runtime},
 };
 use crate::base::clock::Clock;
@@ -44,13 +45,6 @@ pub(super) enum Command {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct AnyNode {
-    /// The peer address of any node.
-    #[arg(long, env = "EVERLOG_PEER", default_value = "127.0.0.1:7333")]
-    peer: String,
-}
-
-#[derive(Debug, Args)]
 pub(super) struct Restore {
     /// A file, or a folder for its newest backup; also in an object store.
     source: String,
@@ -62,13 +56,13 @@ pub(super) fn run(command: Command) -> Result<()> {
     let runtime = runtime()?;
     let _within = runtime.enter();
     match command {
-        Command::Create { target, incremental, node } => create(&target, incremental, &node.peer),
+        Command::Create { target, incremental, node } => create(&target, incremental, &node.address()?),
         Command::List { target } => list(&target),
         Command::Verify { source } => {
             let (mut target, name) = find(&source)?;
             target.verify(&name).map(|summaries| tell("is whole", &summaries))
         }
-        Command::Status(node) => runtime.block_on(status(&node.peer)),
+        Command::Status(node) => runtime.block_on(status(&node.address()?)),
     }
 }
 

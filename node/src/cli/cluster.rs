@@ -29,9 +29,8 @@ const START_LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// The peer address of any node.
-    #[arg(long, global = true, env = "EVERLOG_PEER", default_value = "127.0.0.1:7333")]
-    peer: String,
+    #[command(flatten)]
+    node: super::operator::AnyNode,
     /// Print JSON.
     #[arg(long, global = true)]
     json: bool,
@@ -94,22 +93,23 @@ struct Answer {
 }
 
 pub(super) fn run(options: Options) -> anyhow::Result<()> {
+    let address = options.node.address()?;
     runtime()?.block_on(async move {
         match options.command {
             Command::Recover(options) => recover::run(options).await,
-            Command::Init => init(&options.peer).await,
-            Command::Status => status(&options.peer, options.json).await,
-            Command::Members { watch } => members::list(&options.peer, options.json, watch).await,
-            Command::Add { name } => members::add(&options.peer, &name).await,
-            Command::Replace { old, name } => members::replace(&options.peer, &old, &name).await,
-            Command::Replicas { count } => members::set_replicas(&options.peer, count).await,
-            Command::Upgrade => members::upgrade(&options.peer).await,
-            Command::Remove(target) => members::remove(&options.peer, &target).await,
-            Command::Drain(target) => members::drain(&options.peer, &target).await,
-            Command::Resume(target) => members::resume(&options.peer, &target).await,
-            Command::TransferLeader { shard, to } => transfer(&options.peer, shard, to).await,
-            Command::Hashes => hashes(&options.peer, options.json).await,
-            Command::Apart(asked) => apart::run(&options.peer, options.json, asked).await,
+            Command::Init => init(&address).await,
+            Command::Status => status(&address, options.json).await,
+            Command::Members { watch } => members::list(&address, options.json, watch).await,
+            Command::Add { name } => members::add(&address, &name).await,
+            Command::Replace { old, name } => members::replace(&address, &old, &name).await,
+            Command::Replicas { count } => members::set_replicas(&address, count).await,
+            Command::Upgrade => members::upgrade(&address).await,
+            Command::Remove(target) => members::remove(&address, &target).await,
+            Command::Drain(target) => members::drain(&address, &target).await,
+            Command::Resume(target) => members::resume(&address, &target).await,
+            Command::TransferLeader { shard, to } => transfer(&address, shard, to).await,
+            Command::Hashes => hashes(&address, options.json).await,
+            Command::Apart(asked) => apart::run(&address, options.json, asked).await,
         }
     })
 }
@@ -353,7 +353,7 @@ pub(super) async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
         match status.code() {
             tonic::Code::Unavailable => anyhow::anyhow!("{address} does not answer: {why}"),
             _ => anyhow::anyhow!(
-                "{address} is not the peer port of a node (`peer.listen`, 7333 by default): {why}"
+                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or wants another --tls-cert: {why}"
             ),
         }
     });

@@ -11,6 +11,7 @@ use super::{Layers, join, start_log};
 use crate::base::config::Config;
 use crate::host;
 use crate::shells::everlog::Everlog;
+use crate::{base::tls::Tls, consensus::peer};
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -69,7 +70,10 @@ impl NodeOptions {
         flag("zone", self.zone.map(|zone| quoted(&zone)));
         flag("ui.listen", self.ui.map(|address| quoted(&address)));
         flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join).to_string()));
-        Ok(self.layers.load(&flags)?)
+        let config = self.layers.load(&flags)?;
+        // Before the node runs, it may ask others.
+        peer::dial_with(Tls::mutual(config.peer.tls.as_ref())?);
+        Ok(config)
     }
 }
 

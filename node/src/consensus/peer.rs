@@ -35,7 +35,7 @@ mod starts;
 mod way;
 
 pub use connection::{
-    CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, admin_client, endpoint,
+    CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, admin_client, dial_with, endpoint,
 };
 pub use link::{Lane, Link, LinkError};
 pub use server::{Inbox, PeerService, routes};
@@ -276,7 +276,7 @@ impl Peers {
                 return Ok(());
             }
         }
-        let channel = endpoint(address)?.connect_lazy();
+        let channel = connection::channel(address)?;
         let link = Link::start(
             self.inner.identity.clone(),
             node,

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use everlog_engine::base::{
+    access::Principal,
+    audit::{Act, Attempt},
+};
 use everlog_proto::cluster as proto;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use serde_json::json;
@@ -14,6 +18,7 @@ use tonic::{Request, Response, Status};
 use crate::base::config::Member;
 use crate::base::fitness::{Fitness, Grade};
 use crate::base::metrics::Health;
+use crate::base::{audit::on_behalf, tls::Remote};
 use crate::consensus::folder::Folder;
 use crate::consensus::peer::{Identity, Peers};
 use crate::consensus::raft::{self, Group, Groups, Obstacles, TransferError};
@@ -190,7 +195,9 @@ impl proto::admin_server::Admin for Admin {
         &self,
         request: Request<proto::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let chunks = self.peers.handlers()?.internal.backup(&request.get_ref().base).await?;
+        let chunks =
+            on_behalf(operator(&request), self.peers.handlers()?.internal.backup(&request.get_ref().base))
+                .await?;
         Ok(Response::new(chunks.map_ok(|data| proto::BackupChunk { data }).boxed()))
     }
 
@@ -198,7 +205,9 @@ impl proto::admin_server::Admin for Admin {
         &self,
         request: Request<proto::InternalMessage>,
     ) -> Result<Response<proto::InternalMessage>, Status> {
-        let payload = self.peers.internal(self.me.id, request.into_inner().payload).await?;
+        let payload =
+            on_behalf(operator(&request), self.peers.internal(self.me.id, request.into_inner().payload))
+                .await?;
         Ok(Response::new(proto::InternalMessage { payload }))
     }
 }
@@ -213,6 +222,15 @@ impl Admin {
         }
         Err(TransferError::NobodyReady { group: group.id() })
     }
+}
+
+/// The caller, for the audit log.
+fn operator<T>(request: &Request<T>) -> Option<Box<Attempt>> {
+    let remote = Remote::of(request.extensions());
+    let principal =
+        remote.names.first().map(|name| Principal { kind: "certificate".to_owned(), name: name.clone() });
+    let act = Act { principal: principal.unwrap_or_default(), from: remote.place(), ..Act::default() };
+    Some(Box::new(Attempt { act, is_routine: false }))
 }
 
 fn status(error: TransferError) -> Status {

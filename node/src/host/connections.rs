@@ -34,6 +34,7 @@ use prometheus_client::{
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
+    io::AsyncReadExt as _,
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch},
     time::{Instant, sleep, timeout},
@@ -41,6 +42,7 @@ use tokio::{
 
 use crate::base::metrics::Metrics;
 use crate::base::risen;
+use crate::base::tls::{self, Remote, Stream, Tls};
 
 /// How long a connection may take to say what it wants.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,6 +65,7 @@ const SAID_EVERY: Duration = Duration::from_secs(10);
 
 /// One port that is listened on, and its places.
 pub(super) struct Connections {
+    tls: Option<Arc<Tls>>,
     age: Duration,
     listener: TcpListener,
     places: Arc<Places>,
@@ -71,6 +74,7 @@ pub(super) struct Connections {
 /// What a connection is served with.
 #[derive(Clone)]
 struct Serving<Answer> {
+    tls: Option<Arc<Tls>>,
     age: Duration,
     http: Builder<TokioExecutor>,
     answer: Answer,
@@ -153,7 +157,11 @@ impl Connections {
         };
         let places = Arc::new(places);
         figures.report(places.clone());
-        Self { listener, places, age: Duration::ZERO }
+        Self { listener, places, age: Duration::ZERO, tls: None }
+    }
+
+    pub(super) fn with_tls(self, tls: Option<Arc<Tls>>) -> Self {
+        Self { tls, ..self }
     }
 
     /// Asks callers to connect anew after about so long. Zero means never.
@@ -175,11 +183,17 @@ impl Connections {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
-        let Self { listener, places, age } = self;
+        let Self { listener, places, age, tls } = self;
         let refusing = move |_: Request<Incoming>| ready(Ok::<_, Infallible>(refusal()));
-        let refusing =
-            Serving { http: http.clone(), age, answer: refusing, places: places.clone(), stop: stop.clone() };
-        let serving = Serving { http, answer, age, places: places.clone(), stop: stop.clone() };
+        let refusing = Serving {
+            http: http.clone(),
+            age,
+            tls: tls.clone(),
+            answer: refusing,
+            places: places.clone(),
+            stop: stop.clone(),
+        };
+        let serving = Serving { http, answer, age, tls, places: places.clone(), stop: stop.clone() };
         for number in 0.. {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -200,7 +214,12 @@ impl Connections {
                 if let Ok(refusal) = places.refusals.clone().try_acquire_owned() {
                     let refusing = refusing.clone();
                     tokio::spawn(async move {
-                        let _ = timeout(REFUSAL_TIMEOUT, refusing.run(socket, from)).await;
+                        let refuse = async {
+                            if let Ok((stream, remote)) = refusing.greet(socket, from).await {
+                                refusing.run(stream, remote, from).await;
+                            }
+                        };
+                        let _ = timeout(REFUSAL_TIMEOUT, refuse).await;
                         drop(refusal);
                     });
                 }
@@ -214,34 +233,65 @@ impl Connections {
 
 impl<Answer, Answered, B> Serving<Answer>
 where
-    Answer: Fn(Request<Incoming>) -> Answered + Send + 'static,
+    Answer: Fn(Request<Incoming>) -> Answered + Send + Sync + 'static,
     Answered: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<tower::BoxError>,
 {
     async fn greet_and_run(
-        mut self,
+        self,
         number: u64,
         taken_away: oneshot::Receiver<()>,
         socket: TcpStream,
         from: SocketAddr,
     ) {
-        let speaks_http1 = self.http.is_http1_available();
+        let mut stop = self.stop.clone();
         let greeted = tokio::select! {
-            _ = taken_away => false,
-            () = risen(&mut self.stop) => false,
-            greeted = timeout(GREETING_TIMEOUT, greeting(&socket, speaks_http1)) => matches!(greeted, Ok(Ok(()))),
+            _ = taken_away => None,
+            () = risen(&mut stop) => None,
+            greeted = timeout(GREETING_TIMEOUT, self.greet(socket, from)) => greeted.ok().and_then(Result::ok),
         };
         // None if somebody else got the place in this very moment.
         let place = self.places.silent().remove(&number);
-        if let (true, Some(Silent { place, .. })) = (greeted, place) {
-            self.run(socket, from).await;
+        if let (Some((stream, remote)), Some(Silent { place, .. })) = (greeted, place) {
+            self.run(stream, remote, from).await;
             drop(place);
         }
     }
 
-    async fn run(self, socket: TcpStream, from: SocketAddr) {
-        let Self { http, answer, places, mut stop, age } = self;
+    /// Resolves when the connection has said what it wants: behind a handshake, if it begins with one.
+    async fn greet(&self, socket: TcpStream, from: SocketAddr) -> io::Result<(Box<dyn Stream>, Remote)> {
+        let is_whole = if self.http.is_http1_available() { is_whole_header } else { is_whole_preface };
+        let (first, remote) =
+            (greeting(&socket, is_whole).await?, Remote { address: Some(from), ..Remote::default() });
+        let accepted = match &self.tls {
+            Some(tls) if first == tls::HANDSHAKE => Box::pin(tls.accept(socket)).await,
+            Some(tls) if tls.is_required() => Err(io::Error::other("it does not speak TLS")),
+            _ => return Ok((Box::new(socket), remote)),
+        };
+        let (stream, names) = accepted.inspect_err(|why| {
+            if let Some(before) = self.places.broken.say() {
+                tracing::warn!(port = self.places.port, %from, %why, before, "a connection was not let in");
+            }
+        })?;
+        let ((mut reader, writer), mut said) = (tokio::io::split(stream), Vec::new());
+        while said.is_empty() || !is_whole(&said) {
+            if reader.read_buf(&mut said).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok((
+            Box::new(tokio::io::join(io::Cursor::new(said).chain(reader), writer)),
+            Remote { names, ..remote },
+        ))
+    }
+
+    async fn run(self, socket: Box<dyn Stream>, remote: Remote, from: SocketAddr) {
+        let Self { http, answer, places, mut stop, age, .. } = self;
+        let answer = move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(remote.clone());
+            answer(request)
+        };
         // Callers that came together do not all leave together.
         let age = age + age * u32::from(from.port() % 20) / 100;
         let is_over = async {
@@ -322,8 +372,8 @@ impl Places {
 }
 
 /// Resolves when the connection has said what it wants, or something that its server will refuse. Nothing is taken
-/// from it.
-async fn greeting(socket: &TcpStream, speaks_http1: bool) -> io::Result<()> {
+/// from it. Returns its first byte.
+async fn greeting(socket: &TcpStream, is_whole: fn(&[u8]) -> bool) -> io::Result<u8> {
     loop {
         // Nothing is kept for a connection before it speaks.
         socket.readable().await?;
@@ -332,9 +382,8 @@ async fn greeting(socket: &TcpStream, speaks_http1: bool) -> io::Result<()> {
         if length == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let is_whole = if speaks_http1 { is_whole_header } else { is_whole_preface };
         if is_whole(&said[..length]) {
-            return Ok(());
+            return Ok(said[0]);
         }
         drop(said);
         sleep(GREETING_LOOK_EVERY).await;

@@ -210,6 +210,11 @@ pub struct Shown {
 /// Answers an operator, whichever node is asked.
 pub async fn answer(router: &Router, asked: Asked) -> Result<Vec<Shown>, Reject> {
     if let Asked::Order { action, subject } = asked {
+        super::audit::note(
+            router,
+            &format!("{action:?}"),
+            format!("{} {} in {}", subject.what, subject.id, subject.namespace),
+        );
         for order in orders(router, action, &subject).await? {
             carry_out(router, order).await?;
         }

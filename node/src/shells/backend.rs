@@ -168,6 +168,10 @@ impl Backend for NodeBackend {
         self.time.as_deref()
     }
 
+    fn record(&self, act: everlog_engine::base::audit::Act) {
+        self.router.unrecorded().add(act);
+    }
+
     fn is_short_of_room(&self) -> bool {
         self.node.disk_space.is_short()
     }

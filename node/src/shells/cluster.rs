@@ -6,7 +6,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_engine::{
-    base::{codec::Proto, limits::Limits, reject::Reject, stamp::Stamp},
+    base::{
+        audit::{Act, Attempt, Envelope, variant},
+        codec::Proto,
+        limits::Limits,
+        reject::Reject,
+        stamp::Stamp,
+    },
     cluster::{self, Cluster, Reply, Request},
 };
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
@@ -14,7 +20,7 @@ use everlog_raft_store::Payload;
 
 use crate::{
     api::backend::DEFAULT_NAMESPACE,
-    base::bounds::ENTRY_BYTES_MAX,
+    base::{audit, bounds::ENTRY_BYTES_MAX},
     shells::{
         barrier,
         messages::{self, NodeMessage, NodeReply, misfit},
@@ -37,7 +43,7 @@ const FOUND_PAUSE: Duration = Duration::from_millis(50);
 pub async fn decide(router: &Router, request: Request) -> Result<Reply, Reject> {
     let is_here = matches!(router.place(CLUSTER_SHARD), Place::Here { .. });
     let NodeReply::Cluster(reply) =
-        messages::send(router, CLUSTER_SHARD, NodeMessage::Cluster(request)).await?
+        messages::send(router, CLUSTER_SHARD, NodeMessage::Cluster(request, audit::attempt())).await?
     else {
         return Err(misfit());
     };
@@ -51,7 +57,7 @@ pub async fn decide(router: &Router, request: Request) -> Result<Reply, Reject> 
 /// Decides a change on the leader.
 pub async fn decide_here(router: &Router, request: Request) -> Result<Reply, Reject> {
     // Whoever asked may go away. What was proposed is waited for all the same, before the next is decided.
-    let decided = tokio::spawn(decide_in_turn(router.clone(), request));
+    let decided = tokio::spawn(decide_in_turn(router.clone(), request, audit::attempt()));
     match tokio::time::timeout(DECIDE_TIMEOUT, decided).await {
         Ok(Ok(decided)) => decided,
         Ok(Err(error)) => Err(Reject::Internal(error.to_string())),
@@ -59,7 +65,11 @@ pub async fn decide_here(router: &Router, request: Request) -> Result<Reply, Rej
     }
 }
 
-async fn decide_in_turn(router: Router, request: Request) -> Result<Reply, Reject> {
+async fn decide_in_turn(
+    router: Router,
+    request: Request,
+    attempt: Option<Box<Attempt>>,
+) -> Result<Reply, Reject> {
     let my_turn = tokio::time::timeout(DECIDE_TIMEOUT, router.cluster_changes().lock());
     let _one_at_a_time = my_turn.await.map_err(|_| unavailable())?;
     let group = router.groups().get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
@@ -72,11 +82,24 @@ async fn decide_in_turn(router: Router, request: Request) -> Result<Reply, Rejec
     let limits = Limits::default();
     let stamp = Stamp::new(router.clock().time(), router.clock().seed(), &limits);
     let view = router.cluster().borrow().clone();
-    let (facts, reply) = cluster::decide(&view, &request, &stamp)?;
-    if !facts.is_empty() {
-        let bytes = cluster::encode_facts(&facts);
+    let decided = cluster::decide(&view, &request, &stamp);
+    let has_changed = decided.as_ref().is_ok_and(|(facts, _)| !facts.is_empty());
+    let mut act = attempt.map(|attempt| {
+        let operation =
+            Some(attempt.act.operation).filter(|it| !it.is_empty()).unwrap_or_else(|| variant(&request));
+        Act { operation, subject: request.subject(), ..attempt.act }
+            .decided(has_changed, decided.as_ref().err())
+            .shortened()
+    });
+    act.take_if(|_| !has_changed).into_iter().for_each(|act| router.unrecorded().add(act));
+    let (facts, reply) = decided?;
+    if has_changed {
+        let mut bytes = cluster::encode_facts(&facts);
         if bytes.len() > ENTRY_BYTES_MAX || cluster::decode_facts(&bytes).is_err() {
             return Err(Reject::InvalidArgument("what follows cannot be stored".into()));
+        }
+        if let Some(act) = act {
+            bytes = Envelope { at: stamp.now, acts: vec![act], ..Envelope::default() }.around(&bytes);
         }
         let payload = Payload::new(bytes);
         group.propose(known.term, payload).await.map_err(|_| unavailable())?;
@@ -94,6 +117,15 @@ pub async fn refresh(router: &Router) -> Result<(), Reject> {
         }
     };
     tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.map_err(|_| unavailable())
+}
+
+/// All API keys, after a change if there is one.
+pub async fn api_keys(router: &Router, change: Option<Request>) -> Result<Vec<cluster::ApiKey>, Reject> {
+    match change {
+        Some(change) => drop(decide(router, change).await?),
+        None => refresh(router).await?,
+    }
+    Ok(router.cluster().borrow().api_keys.values().map(|key| (**key).clone()).collect())
 }
 
 /// What there is in a new cluster before anybody has asked for anything.

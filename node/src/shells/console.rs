@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
-    api::status::of_reject,
+    api::{Frontend, status::of_reject},
     host::{Node, admin},
     shells::{
         backup::{BackupStatus, schedule},
@@ -48,13 +48,12 @@ impl NodeOverview {
     }
 }
 
-pub fn routes(router: Router, node: Node) -> axum::Router {
+pub fn routes(router: Router, node: Node, frontend: &Frontend) -> axum::Router {
     let page = ([(header::X_FRAME_OPTIONS, "DENY")], Html(include_str!("console.html")));
-    axum::Router::new()
-        .route("/everlog", get(page))
+    let api = axum::Router::new()
         .route("/everlog/cluster", get(cluster))
-        .route("/everlog/{action}/{node}", post(act))
-        .with_state((router, node))
+        .route("/everlog/{action}/{node}", post(act));
+    frontend.for_operators(api.with_state((router, node))).route("/everlog", get(page))
 }
 
 async fn cluster(State((router, node)): State<(Router, Node)>) -> impl IntoResponse {

@@ -13,11 +13,12 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use crate::{
-    api::{Frontend, checks::dynamic_config::DynamicConfig, ui},
+    api::{Frontend, auth::Authenticator, checks::dynamic_config::DynamicConfig, ui},
     base::{clock::Clock, config::Config},
     consensus::peer::{Handlers, InternalHandler},
     host::{Application, Node, Services},
     shells::{
+        audit,
         backend::NodeBackend,
         backup::{self, target::Target},
         batches,
@@ -63,6 +64,8 @@ impl Everlog {
 impl Application for Everlog {
     fn check(&self, config: &Config) -> anyhow::Result<Vec<String>> {
         Target::new(&config.backup.target)?;
+        crate::host::load_tls(config)?;
+        Authenticator::new(config.auth.as_ref())?;
         Ok(dynamic_config(config)?.1)
     }
 
@@ -135,6 +138,7 @@ impl Application for Everlog {
             assets = node.config.data_dir.join("web-ui");
             tokio::spawn(ui::unpack(assets.clone()));
         }
+        let audit_retention = std::time::Duration::from_hours(24) * node.config.audit_days;
         let upgrade_after = std::time::Duration::from_secs(node.config.upgrade_after_seconds);
         tasks.extend([
             (
@@ -151,6 +155,8 @@ impl Application for Everlog {
                 tokio::spawn(upgrade::raise_when_due(router.clone(), upgrade_after)),
             ),
             ("what counts open workflows", tokio::spawn(metrics::count_open(router.clone()))),
+            ("what records refusals", tokio::spawn(audit::keep_recording(router.clone()))),
+            ("what removes old records", tokio::spawn(audit::expire(router.clone(), audit_retention))),
             ("what carries out batches", tokio::spawn(batches::carry_out(router.clone()))),
             (
                 "what empties deleted namespaces",
@@ -171,11 +177,13 @@ impl Application for Everlog {
             time,
             has_begun: Box::new(has_begun),
         });
-        let frontend = Frontend::new(backend, dynamic.clone(), router.work_metrics().api.clone());
+        let authenticator = Authenticator::new(node.config.auth.as_ref())?;
+        let frontend =
+            Frontend::new(backend, authenticator, dynamic.clone(), router.work_metrics().api.clone());
         Ok(Services {
             api: frontend.routes()?,
             http: frontend.http(),
-            ui: frontend.ui(&assets).merge(console::routes(router.clone(), node.clone())),
+            ui: frontend.ui(&assets)?.merge(console::routes(router.clone(), node.clone(), &frontend)),
             handlers: Handlers {
                 internal: Arc::new(Answers { router }),
                 forward: Arc::new(frontend.forwarded_routes()),

@@ -14,6 +14,7 @@ use std::{
 use bytes::Bytes;
 use everlog_engine::{
     base::{
+        audit::{ENVELOPE_KIND, Envelope},
         codec::{self, CodecError},
         rows::StoredState,
         rows::{self, Rows},
@@ -116,7 +117,16 @@ impl Machine for StateMachine {
         self.register.load(shard, batch.tables());
         let slot = self.register.slots(shard).first().copied().unwrap_or_default();
         let place = Place { slot, index, term };
-        let bytes = &payload.bytes[..];
+        let mut bytes = &payload.bytes[..];
+        if bytes.first() == Some(&ENVELOPE_KIND)
+            && let Ok((envelope, entry)) = Envelope::open(bytes)
+        {
+            envelope.apply(&mut self.rows(batch), slot, shard, index);
+            if entry.is_empty() {
+                return Bytes::new();
+            }
+            bytes = entry;
+        }
         let outcome = match bytes.first() {
             Some(&ENTRY_KIND) => {
                 let prepared =

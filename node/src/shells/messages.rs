@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use everlog_engine::{
     base::{
+        audit::{Act, Attempt, AuditRecord},
         codec::{self, CodecError, Proto},
         fairness::Fairness,
         key::{RunKey, WorkflowKey},
@@ -43,6 +44,7 @@ use crate::{
     api::backend::{HistoryRead, NexusAnswered, QueueSeen},
     shells::{
         apart,
+        audit::AuditCursor,
         backup::source::{SourceReply, SourceRequest},
         batches::Leftover,
         console,
@@ -104,7 +106,7 @@ pub enum NodeMessage {
         ask: Ask,
     },
     /// A change of the cluster's state, for the leader of shard 0.
-    Cluster(cluster::Request),
+    Cluster(cluster::Request, Option<Box<Attempt>>),
     /// For a workflow of a shard that the other node leads.
     Message(Message),
     /// What the other node has heard of workers.
@@ -172,6 +174,15 @@ pub enum NodeMessage {
     Backup(SourceRequest),
     /// The figures of a node for the cluster's page.
     Overview,
+    /// For any node: a change of the API keys, or none. Answered with all of them.
+    ApiKeys(Option<cluster::Request>),
+    /// The next records of the audit log: of one shard, from its leader, or of all, from any node.
+    Audit {
+        shard: Option<u16>,
+        cursor: AuditCursor,
+    },
+    /// Acts without an entry of their own, for the leader of shard 0.
+    Record(Vec<Act>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -199,6 +210,8 @@ pub enum NodeReply {
     Members(members::Listed),
     Backup(SourceReply),
     Overview(console::NodeOverview),
+    ApiKeys(Vec<cluster::ApiKey>),
+    Audit(Vec<AuditRecord>),
 }
 
 /// A task on its way to a worker.

@@ -28,6 +28,7 @@ use crate::{
     },
     shells::{
         apart::Register,
+        audit::Unrecorded,
         backup::Backups,
         deployments::Deployments,
         machine::{ClusterView, StateMachine},
@@ -75,6 +76,7 @@ struct Inner {
     deployments: Deployments,
     register: Register,
     backups: Backups,
+    unrecorded: Unrecorded,
     /// One change of the cluster at a time: each is decided on what the one before led to.
     cluster_changes: tokio::sync::Mutex<()>,
 }
@@ -109,6 +111,7 @@ impl Router {
                 deployments,
                 register,
                 backups: Backups::default(),
+                unrecorded: Unrecorded::default(),
                 cluster_changes,
             }),
         }
@@ -172,6 +175,10 @@ impl Router {
     /// The numbers of all shards.
     pub fn shards(&self) -> std::ops::Range<u16> {
         0..self.inner.groups.iter().count() as u16
+    }
+
+    pub fn unrecorded(&self) -> &Unrecorded {
+        &self.inner.unrecorded
     }
 
     pub fn backups(&self) -> &Backups {

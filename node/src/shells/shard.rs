@@ -16,7 +16,12 @@ use std::{
 };
 
 use everlog_engine::{
-    base::{key::RunKey, reject::Reject, time::Time},
+    base::{
+        audit::{Attempt, Envelope},
+        key::RunKey,
+        reject::Reject,
+        time::Time,
+    },
     runs::reply::Reply,
     schedule::ask::Asked,
     shard::{Call, Input, NoRoom, Offer, Output, Shard},
@@ -33,6 +38,7 @@ pub use world::{LimitsOf, NodeWorld};
 
 use crate::{
     base::{
+        audit,
         clock::Clock,
         metrics::Metrics,
         traces::{Commit, ShardSpan},
@@ -56,6 +62,7 @@ enum Message {
         request: SubjectRequest,
         reply: oneshot::Sender<Result<Reply, Reject>>,
         span: Option<Box<ShardSpan>>,
+        attempt: Option<Box<Attempt>>,
     },
     Forget {
         call: Call,
@@ -104,10 +111,20 @@ impl ShardHandle {
     pub async fn call(&self, request: impl Into<SubjectRequest>) -> Result<Reply, Reject> {
         let request = request.into();
         let subject = request.subject();
+        let mut attempt = audit::attempt();
+        if let Some(attempt) = &mut attempt {
+            let (noun, _, id) = subject.named();
+            attempt.act.subject = format!("{noun} {id}");
+        }
         let (reply, answer) = oneshot::channel();
         let call = self.next_call.fetch_add(1, Ordering::Relaxed);
-        match self.inbox.try_send(Message::Request { call, request, reply, span: ShardSpan::begin(self.id) })
-        {
+        match self.inbox.try_send(Message::Request {
+            call,
+            request,
+            reply,
+            span: ShardSpan::begin(self.id),
+            attempt,
+        }) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => {
                 return Err(Reject::Overloaded("too many requests wait for this shard".into()));
@@ -279,7 +296,7 @@ impl Shell {
             let none_apart = register.is_empty(self.context.id);
             for message in messages.drain(..) {
                 let input = match message {
-                    Message::Request { call, request, reply, span } => {
+                    Message::Request { call, request, reply, span, attempt } => {
                         let apart = match none_apart {
                             true => None,
                             false => register.get(self.context.id, &request.subject()),
@@ -290,7 +307,10 @@ impl Shell {
                         }
                         self.calls.insert(call, reply);
                         self.spans.extend(span.map(|span| (call, span)));
-                        Input::Request { call, request }
+                        match attempt {
+                            Some(attempt) => Input::Attempt { call, request, attempt },
+                            None => Input::Request { call, request },
+                        }
                     }
                     Message::Forget { call, subject } => {
                         self.calls.remove(&call);
@@ -425,8 +445,11 @@ impl Shell {
         self.context.metrics.log_entries(1);
         entry.at = self.context.clock.time();
         let (router, tally, began) = (self.context.router.clone(), Tally::of(&entry), Instant::now());
-        let bytes = entry.encode().into();
-        let payload = Payload { bytes, prepared: Some(Arc::new(entry)) };
+        let (mut bytes, acts) = (entry.encode(), std::mem::take(&mut entry.acts));
+        if !acts.is_empty() {
+            bytes = Envelope { at: entry.at, acts, ..Envelope::default() }.around(&bytes);
+        }
+        let payload = Payload { bytes: bytes.into(), prepared: Some(Arc::new(entry)) };
         let traced = (!self.spans.is_empty()).then(|| (self.context.group.clone(), SystemTime::now()));
         let outcome = self.context.group.propose(term, payload);
         self.proposals.push_back(Box::pin(async move {

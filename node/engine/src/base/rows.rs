@@ -38,6 +38,8 @@ pub enum Kind {
     Schedule = b'S',
     /// Schedules by the time at which something falls due.
     ScheduleWake = b'T',
+    /// Records of the audit log, by time.
+    Audit = b'U',
     /// The row of a run in lists, in list order.
     Visibility = b'V',
     /// Runs by the time at which something falls due.

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use crate::base::{limits::Limits, time::Time};
+use crate::base::{access::Principal, limits::Limits, time::Time};
 
 /// Handed to every decision. Two decisions with the same stamp and the same state are the same.
 #[derive(Debug)]
@@ -10,12 +10,14 @@ pub struct Stamp<'a> {
     pub now: Time,
     pub seed: u64,
     pub limits: &'a Limits,
+    /// Who asks, if that is known.
+    pub principal: Option<&'a Principal>,
     drawn: Cell<u64>,
 }
 
 impl<'a> Stamp<'a> {
     pub fn new(now: Time, seed: u64, limits: &'a Limits) -> Stamp<'a> {
-        Stamp { now, seed, limits, drawn: Cell::new(0) }
+        Stamp { now, seed, limits, principal: None, drawn: Cell::new(0) }
     }
 
     /// The next number of this stamp's stream (SplitMix64).

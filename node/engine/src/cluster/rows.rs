@@ -5,7 +5,8 @@ use std::{borrow::Cow, ops::Range};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Cluster, Endpoint, Fact, Member, Namespace, ShardPlacement, SlotMap, TaskQueueId, TaskQueueSettings,
+    ApiKey, Cluster, Endpoint, Fact, Member, Namespace, ShardPlacement, SlotMap, TaskQueueId,
+    TaskQueueSettings,
     batches::{self, Batch},
     evolve,
 };
@@ -34,6 +35,7 @@ enum Name {
     TaskQueue(TaskQueueId),
     Batch(String, String),
     Endpoint(String),
+    ApiKey(String),
 }
 
 /// A row's content. Frozen, and appended to.
@@ -47,6 +49,7 @@ enum Object<'a> {
     TaskQueue(Cow<'a, TaskQueueSettings>),
     Batch(Cow<'a, Batch>),
     Endpoint(Cow<'a, Endpoint>),
+    ApiKey(Cow<'a, ApiKey>),
 }
 
 /// The keys of all rows lie in here.
@@ -81,6 +84,7 @@ fn changed(cluster: &Cluster, fact: &Fact) -> Vec<Name> {
             vec![Name::Batch(namespace_id.clone(), job_id.clone())]
         }
         Fact::Endpoint(endpoint) => vec![Name::Endpoint(endpoint.id.clone())],
+        Fact::ApiKey(ApiKey { name, .. }) | Fact::ApiKeyRevoked { name } => vec![Name::ApiKey(name.clone())],
         Fact::EndpointDeleted { id } => vec![Name::Endpoint(id.clone())],
     }
 }
@@ -101,6 +105,7 @@ impl Name {
             }
             Name::Batch(namespace_id, job_id) => (b'b', &[namespace_id, job_id]),
             Name::Endpoint(id) => (b'e', &[id]),
+            Name::ApiKey(name) => (b'k', &[name]),
         };
         let mut key = [START, &[letter]].concat();
         texts.iter().for_each(|text| push_text(&mut key, text));
@@ -131,6 +136,7 @@ impl Cluster {
             Name::Batch(namespace_id, job_id) => {
                 Object::Batch(Cow::Borrowed(batches::find(self, namespace_id, job_id).ok()?))
             }
+            Name::ApiKey(name) => Object::ApiKey(Cow::Borrowed(self.api_keys.get(name)?)),
             Name::Endpoint(id) => Object::Endpoint(Cow::Borrowed(self.endpoints.get(id)?)),
         })
     }
@@ -158,6 +164,7 @@ impl Cluster {
                 Object::Placement(placement) => cluster.placement = placement.into_owned(),
                 Object::TaskQueue(settings) => cluster.put_task_queue(settings.into_owned()),
                 Object::Batch(batch) => batches::put(&mut cluster, batch.into_owned()),
+                Object::ApiKey(key) => cluster.put_api_key(key.into_owned()),
                 Object::Endpoint(endpoint) => cluster.put_endpoint(endpoint.into_owned()),
             }
         }
@@ -180,7 +187,7 @@ pub(super) fn whole(cluster: &Cluster) -> std::collections::BTreeMap<Vec<u8>, Ve
     let names = cluster.members.keys().map(|id| Name::Member(*id));
     let names = names.chain(cluster.namespaces.keys().cloned().map(Name::Namespace));
     let names = names.chain(cluster.purges.keys().cloned().map(Name::Purge));
-    let names = names.chain([Name::Placement]);
+    let names = names.chain([Name::Placement]).chain(cluster.api_keys.keys().cloned().map(Name::ApiKey));
     let names = names.chain(cluster.task_queues.keys().cloned().map(Name::TaskQueue));
     let names = names.chain(cluster.batches.keys().cloned().map(|(of, job)| Name::Batch(of, job)));
     let names = names.chain(cluster.endpoints.keys().cloned().map(Name::Endpoint)).chain([Name::Head]);

@@ -5,7 +5,7 @@
 //! will have once they are committed. A verb refuses before it adds anything.
 
 use everlog_proto::api::{
-    common::v1::Link,
+    common::v1::{Link, Principal},
     enums::v1::EventType,
     history::v1::{HistoryEvent, history_event::Attributes},
     sdk::v1::UserMetadata,
@@ -130,6 +130,7 @@ impl<'a> Turn<'a> {
             links,
             attributes: Some(attributes),
             worker_may_ignore,
+            principal: self.principal_of(kind),
             ..HistoryEvent::default()
         };
         if waits_for_task(kind) && (self.holding || self.volatile.started.is_some()) {
@@ -201,6 +202,23 @@ impl<'a> Turn<'a> {
     /// Whether anything was decided that has to go through the log.
     pub fn is_empty(&self) -> bool {
         self.facts.is_empty() && self.successor.is_none()
+    }
+
+    /// Some events are only written along with a request: the server or another caller has caused them.
+    fn principal_of(&self, kind: EventType) -> Option<Principal> {
+        use EventType::*;
+        let is_along = matches!(
+            kind,
+            WorkflowTaskScheduled
+                | WorkflowTaskStarted
+                | WorkflowTaskTimedOut
+                | ActivityTaskStarted
+                | ActivityTaskTimedOut
+                | TimerFired
+                | WorkflowExecutionTimedOut
+        );
+        let principal = self.stamp.principal.filter(|principal| !is_along && !principal.kind.is_empty())?;
+        Some(Principal { r#type: principal.kind.clone(), name: principal.name.clone() })
     }
 
     fn number(&self, event: &mut HistoryEvent) {

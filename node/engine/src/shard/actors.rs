@@ -18,7 +18,14 @@ use super::{
     proposer::{Proposer, Weight, not_led},
 };
 use crate::{
-    base::{reject::Reject, rows, stamp::Stamp, time::Time},
+    base::{
+        audit::{Act, Attempt},
+        reject::Reject,
+        rows,
+        stamp::Stamp,
+        time::Time,
+    },
+    runs::reply::Reply,
     subject::entry::Part,
 };
 
@@ -161,6 +168,19 @@ pub(super) struct Batch<C> {
 }
 
 impl<C> Batch<C> {
+    /// The record of a call that was just decided. Before it, the batch `had` so many facts.
+    fn record(&mut self, call: Option<Call>, attempt: Attempt, had: usize) -> Option<Act> {
+        let has_changed = self.weight.facts() > had;
+        let answer = self.replies.iter().chain(&self.at_once).rfind(|(of, _)| Some(*of) == call);
+        let reject = match answer {
+            Some((_, Err(reject) | Ok(Reply::Refused(reject)))) => Some(reject),
+            _ => None,
+        };
+        let act = (has_changed || !attempt.is_routine).then(|| attempt.act.decided(has_changed, reject));
+        self.weight.add(act.as_slice());
+        act
+    }
+
     /// What does not fit into this entry waits until it is committed.
     fn is_full(&self) -> bool {
         self.weight.is_full() || self.steps >= STEPS_PER_TURN_MAX
@@ -703,14 +723,19 @@ impl<A: Actor> Active<A> {
     fn decide(&mut self, now: Time, key: &A::Key, world: &dyn World, proposer: &mut Proposer) -> usize {
         let limits = world.limits(A::namespace_id(key));
         let mut batch = Batch::default();
+        let mut acts = Vec::new();
         while !batch.is_full()
             && !self.actor.is_gone()
             && let Some(waiting) = self.waiting.pop_front()
         {
-            let stamp = Stamp::new(now, proposer.next_seed(), &limits);
+            let mut stamp = Stamp::new(now, proposer.next_seed(), &limits);
             match waiting {
                 Waiting::Request(call, request) => {
+                    let (attempt, had) =
+                        (call.and_then(|call| proposer.take_attempt(call)), batch.weight.facts());
+                    stamp.principal = attempt.as_ref().map(|attempt| &attempt.act.principal);
                     self.actor.decide(call, request, &stamp, &mut batch, world);
+                    acts.extend(attempt.and_then(|attempt| batch.record(call, attempt, had)));
                 }
                 Waiting::Wake => self.actor.wake(&stamp, &mut batch, world),
             }
@@ -718,8 +743,13 @@ impl<A: Actor> Active<A> {
         // Nothing is left to chance any more.
         let part = self.actor.seal(&Stamp::new(now, 0, &limits), &mut batch);
         proposer.answer_all(batch.at_once);
+        let has_acts = !acts.is_empty();
+        proposer.record(acts.into_iter());
         match part {
             None => {
+                if has_acts {
+                    proposer.weigh(batch.weight);
+                }
                 proposer.answer_after_read(batch.replies);
                 proposer.answer_after_read(self.actor.watched(now));
             }

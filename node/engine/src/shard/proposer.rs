@@ -16,6 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{Answer, Call, Output, schedule::Question};
 use crate::{
     base::{
+        audit::{Act, Attempt},
         codec,
         key::WorkflowKey,
         nesting::{self, is_deeper},
@@ -117,6 +118,8 @@ pub(super) struct Proposer {
     /// Questions of schedules to workflows.
     asks: BTreeMap<u64, (ScheduleKey, Question)>,
     next_ask: u64,
+    /// Of the calls that are not decided yet.
+    attempts: BTreeMap<Call, Attempt>,
     outputs: VecDeque<Output>,
 }
 
@@ -145,6 +148,7 @@ impl Proposer {
         self.draft = Draft::default();
         self.proposals.clear();
         self.asks.clear();
+        self.attempts.clear();
         let reads = std::mem::take(&mut self.reads).into_values().flatten();
         let waiting: Vec<Answer> = reads.chain(std::mem::take(&mut self.reads_of_turn)).collect();
         for call in calls.into_iter().chain(waiting.into_iter().map(|(call, _)| call)) {
@@ -167,6 +171,7 @@ impl Proposer {
     }
 
     pub(super) fn answer(&mut self, call: Call, reply: Result<Reply, Reject>) {
+        self.attempts.remove(&call);
         self.say(Output::Reply { call, reply });
     }
 
@@ -197,11 +202,29 @@ impl Proposer {
         self.asks.remove(&ask)
     }
 
+    pub(super) fn expect(&mut self, call: Call, attempt: Attempt) {
+        self.attempts.insert(call, attempt);
+    }
+
+    pub(super) fn take_attempt(&mut self, call: Call) -> Option<Attempt> {
+        self.attempts.remove(&call)
+    }
+
+    /// Adds records to the entry that gets the next part. Their weight comes with that part.
+    pub(super) fn record(&mut self, acts: impl Iterator<Item = Act>) {
+        self.draft.entry.acts.extend(acts);
+    }
+
     /// Adds what one subject has decided.
     pub(super) fn add(&mut self, part: Part, kinds: Vec<&'static str>, weight: Weight) {
         self.draft.subjects.push(part.subject());
         self.draft.entry.parts.push(part);
         self.draft.kinds.extend(kinds);
+        self.weigh(weight);
+    }
+
+    /// Ends the entry if it is full with so much more.
+    pub(super) fn weigh(&mut self, weight: Weight) {
         self.draft.weight.facts += weight.facts;
         self.draft.weight.bytes += weight.bytes;
         if self.draft.weight.is_full() {
@@ -212,7 +235,7 @@ impl Proposer {
     /// Proposes what was decided since the last entry.
     fn propose(&mut self) {
         let Draft { entry, kinds, subjects, .. } = std::mem::take(&mut self.draft);
-        let Some(term) = self.term.filter(|_| !subjects.is_empty()) else { return };
+        let Some(term) = self.term.filter(|_| !subjects.is_empty() || !entry.acts.is_empty()) else { return };
         self.next_proposal += 1;
         self.proposals.insert(self.next_proposal, subjects);
         self.say(Output::Propose { proposal: self.next_proposal, term, entry, kinds });

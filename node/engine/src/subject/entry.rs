@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::{
+        audit::Act,
         codec::{self, CodecError},
         time::Time,
     },
@@ -21,6 +22,8 @@ pub struct Entry {
     /// When it was proposed.
     pub at: Time,
     pub parts: Vec<Part>,
+    /// They travel in an [`Envelope`](crate::base::audit::Envelope) around the bytes of the rest.
+    pub acts: Vec<Act>,
 }
 
 /// What an entry says of one subject: it applies as a whole, or not at all.
@@ -56,7 +59,7 @@ impl Entry {
     pub fn decode(bytes: &[u8]) -> Result<Entry, CodecError> {
         let (at, frames) = Entry::frames(bytes)?;
         let parts = frames.iter().map(|frame| Part::decode(frame.body)).collect::<Result<_, _>>()?;
-        Ok(Entry { at, parts })
+        Ok(Entry { at, parts, acts: Vec::new() })
     }
 
     /// When an entry was proposed, and its parts, none of them decoded.

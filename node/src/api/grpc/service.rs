@@ -23,13 +23,14 @@ use tonic::{Code, Status, body::Body, server::NamedService};
 
 use crate::api::{
     NoObserver, Observer, Shared,
+    auth::{Caller, Need},
     call::{self, Answer, Call},
     checks::nesting,
     grpc::wire::{self, Encoding},
     status,
 };
 use crate::base::bounds::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::base::traces;
+use crate::base::{tls::Remote, traces};
 
 pub const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 pub const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
@@ -43,6 +44,7 @@ struct Method {
     /// `/package.Service/Name`
     path: &'static str,
     operation: &'static str,
+    need: Need,
     run: fn(Call) -> BoxFuture<'static, Answer>,
 }
 
@@ -87,6 +89,19 @@ impl Api {
         let arrived = Instant::now();
         let timeout = call::timeout(&head.headers)?;
         let deadline = timeout.map(|timeout| arrived + timeout);
+        let caller = match self.origin {
+            Origin::Client => {
+                Caller::of(
+                    &self.shared,
+                    method.operation,
+                    method.need,
+                    &head.headers,
+                    &Remote::of(&head.extensions),
+                )
+                .await?
+            }
+            Origin::Node => Caller::forwarded(&head.headers),
+        };
         let bytes_max = match self.origin {
             Origin::Client => REQUEST_BYTES_MAX,
             Origin::Node => FORWARDED_BYTES_MAX,
@@ -96,20 +111,37 @@ impl Api {
         let message = timeout_at(read_until, wire::read(body, encoding, bytes_max, &mut held))
             .await
             .map_err(|_| deadline_exceeded())??;
-        handled(self.shared, method, &head.headers, message, deadline, self.origin).await
+        handled(self.shared, method, caller, &head.headers, message, deadline, self.origin).await
     }
+}
+
+/// Finds out who is about to [`ask`].
+pub(crate) async fn caller(
+    shared: &Shared,
+    path: &str,
+    headers: &HeaderMap,
+    remote: &Remote,
+) -> Result<Caller, Status> {
+    let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
+    Caller::of(shared, method.operation, method.need, headers, remote).await
 }
 
 /// Asks what a client asks that does not speak gRPC: by the method's full path, with the headers that a gRPC
 /// call would have and the message that it would carry.
-pub(crate) async fn ask(shared: Arc<Shared>, path: &str, headers: &HeaderMap, message: Bytes) -> Answer {
+pub(crate) async fn ask(
+    shared: Arc<Shared>,
+    caller: Caller,
+    path: &str,
+    headers: &HeaderMap,
+    message: Bytes,
+) -> Answer {
     let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
     let arrived = Instant::now();
     observed(&*shared.observer.clone(), method, async move {
         let deadline = call::timeout(headers)?.map(|timeout| arrived + timeout);
         let mut held = shared.held.begin();
         held.add(message.len())?;
-        handled(shared, method, headers, message, deadline, Origin::Client).await
+        handled(shared, method, caller, headers, message, deadline, Origin::Client).await
     })
     .await
 }
@@ -134,6 +166,7 @@ async fn observed(observer: &dyn Observer, method: &Method, call: impl Future<Ou
 async fn handled(
     shared: Arc<Shared>,
     method: &Method,
+    caller: Caller,
     headers: &HeaderMap,
     message: Bytes,
     deadline: Option<Instant>,
@@ -147,6 +180,8 @@ async fn handled(
         message,
         metadata: call::forwarded_metadata(headers),
         client: call::client(headers),
+        caller,
+        need: method.need,
         deadline,
         forwarded: origin == Origin::Node,
     };

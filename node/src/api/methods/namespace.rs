@@ -114,6 +114,7 @@ pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> Answer {
         .into_iter()
         .filter(|namespace| seen.is_empty() || namespace.name > seen)
         .filter(|namespace| include_deleted || namespace.state != NamespaceState::Deleted)
+        .filter(|namespace| call.caller.may_read(&namespace.name))
         .take(page)
         .collect();
     let last = shown.last().filter(|_| shown.len() == page);

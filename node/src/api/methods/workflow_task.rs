@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_engine::{
-    base::token::{TaskToken, TokenTask},
+    base::{
+        access::Role,
+        token::{TaskToken, TokenTask},
+    },
     deployment::{DeploymentKey, WorkerVersion},
     runs::{
         reply::Reply,
@@ -26,6 +29,7 @@ use tonic::Status;
 
 use crate::api::route::{Failure, Repeat, to_home};
 use crate::api::{
+    auth::Need,
     call::{Answer, Scope, encode},
     checks::{search_attributes, validate},
     methods::{
@@ -114,6 +118,7 @@ fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> R
         if name.is_empty() || *name == scope.namespace.name || ids.contains_key(name) {
             continue;
         }
+        scope.call.caller.check(&scope.call.shared, Need::Role(Role::Write), Some(name))?;
         let found = scope.call.shared.backend.namespace(name);
         let id = found.ok_or_else(|| status::namespace_not_found(name))?.id.clone();
         ids.insert(name.clone(), id);

@@ -36,7 +36,7 @@ async fn fill(folder: &Path) -> Result<()> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn();
     let mut server =
         started.context("install the `temporal` program and start the node again, or set `ui.assets`")?;
-    crate::base::prepare_tls();
+    crate::base::tls::prepare();
     let client = Client::builder().no_proxy().tls_certs_only([]).build()?;
     let root: Url = format!("http://127.0.0.1:{ui_port}/").parse()?;
     while client.get(root.clone()).send().await.is_err() {

@@ -1,13 +1,21 @@
 //! How a connection to another node is made, and how a call says whom it is meant for.
 
-use std::time::Duration;
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use everlog_proto::cluster::{admin_client::AdminClient, peer_client::PeerClient};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
+use tower::service_fn;
 
 use super::{CLUSTER_ID, Error, FROM, Identity, LEVEL, MESSAGE_BYTES_MAX, TARGET, VERSION, not_applied};
+use crate::base::tls::{Stream, Tls};
 
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -22,7 +30,41 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// alone; but a header that does not end there ends its connection.
 pub const HEADERS_BYTES_MAX: u32 = 8 << 20;
 
-/// The one place that knows how a peer is dialled; TLS will be a parameter here.
+/// The certificate with which this process calls peer ports.
+static TLS: OnceLock<Arc<Tls>> = OnceLock::new();
+
+/// Settles that certificate. The first one stays.
+pub fn dial_with(tls: Option<Arc<Tls>>) {
+    tls.map(|tls| TLS.get_or_init(|| tls));
+}
+
+async fn dial(uri: http::Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let connect = || async {
+        let socket = TcpStream::connect((host, uri.port_u16().unwrap_or_default())).await?;
+        socket.set_nodelay(true).map(|()| socket)
+    };
+    if let Some(tls) = TLS.get() {
+        match tls.connect(host, connect().await?).await {
+            Ok(stream) => return Ok(TokioIo::new(Box::new(stream))),
+            Err(error) if tls.is_required() => return Err(error),
+            Err(why) => tracing::warn!(%uri, %why, "a node is called without TLS"),
+        }
+    }
+    Ok(TokioIo::new(Box::new(connect().await?)))
+}
+
+/// A connection that is made when it is needed, and again when it is lost.
+pub(super) fn channel(address: &str) -> Result<Channel, Error> {
+    let endpoint = endpoint(address)?;
+    Ok(if TLS.get().is_some() {
+        endpoint.connect_with_connector_lazy(service_fn(dial))
+    } else {
+        endpoint.connect_lazy()
+    })
+}
+
+/// How HTTP/2 is spoken to a peer.
 pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
     Ok(Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| Error::Address(address.to_owned()))?
@@ -39,7 +81,7 @@ pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
 /// A connection for an operator's questions.
 pub async fn admin_client(address: &str) -> Result<AdminClient<Channel>, Status> {
     let channel = endpoint(address)?
-        .connect()
+        .connect_with_connector(service_fn(dial))
         .await
         .map_err(|error| Status::unavailable(format!("cannot reach {address}: {}", root_cause(&error))))?;
     Ok(admin_over(channel))

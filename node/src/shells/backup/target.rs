@@ -45,7 +45,7 @@ impl Target {
     /// `location` is a path, or a URL such as `s3://bucket/folder`.
     pub fn new(location: &str) -> Result<Target> {
         let medium = if location.contains("://") {
-            crate::base::prepare_tls();
+            crate::base::tls::prepare();
             let variables =
                 std::env::vars().filter(|(name, _)| VARIABLES.iter().any(|it| name.starts_with(it)));
             let url: reqwest::Url = location.parse().with_context(|| format!("{location} is no URL"))?;

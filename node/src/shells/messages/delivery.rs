@@ -10,9 +10,10 @@ use everlog_engine::{
 use futures::{FutureExt as _, future::BoxFuture};
 
 use super::{HandedOut, NodeMessage, NodeReply};
+use crate::base::audit::on_behalf;
 use crate::shells::{
-    apart, ask, backup, barrier, batches, cluster, console, deployments, history, list, members, messenger,
-    nexus,
+    apart, ask, audit, backup, barrier, batches, cluster, console, deployments, history, list, members,
+    messenger, nexus,
     router::{Place, Router},
     workers,
 };
@@ -131,10 +132,21 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                 Err(reject) => NodeReply::Reject(reject),
             },
             NodeMessage::Ask { workflow, ask } => NodeReply::Asked(ask::here(router, &workflow, &ask).await),
-            NodeMessage::Cluster(request) => match cluster::decide_here(router, request).await {
-                Ok(reply) => NodeReply::Cluster(reply),
-                Err(reject) => NodeReply::Reject(reject),
-            },
+            NodeMessage::ApiKeys(change) => {
+                cluster::api_keys(router, change).await.map_or_else(NodeReply::Reject, NodeReply::ApiKeys)
+            }
+            NodeMessage::Audit { shard, cursor } => {
+                audit::read(router, shard, cursor).await.map_or_else(NodeReply::Reject, NodeReply::Audit)
+            }
+            NodeMessage::Record(acts) => audit::write(router, cluster::CLUSTER_SHARD, acts, Vec::new())
+                .await
+                .map_or_else(NodeReply::Reject, |()| NodeReply::Done),
+            NodeMessage::Cluster(request, attempt) => {
+                match on_behalf(attempt, cluster::decide_here(router, request)).await {
+                    Ok(reply) => NodeReply::Cluster(reply),
+                    Err(reject) => NodeReply::Reject(reject),
+                }
+            }
             NodeMessage::Work(work) => match batches::here(router, &work).await {
                 Ok(()) => NodeReply::Done,
                 Err(reject) => NodeReply::Reject(reject),

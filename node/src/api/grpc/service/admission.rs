@@ -5,15 +5,16 @@
 
 use std::sync::Arc;
 
-use everlog_engine::base::token::TaskToken;
+use everlog_engine::base::{audit::Attempt, token::TaskToken};
 use everlog_proto::{
-    api::{enums::v1::NamespaceState, workflowservice::v1::*},
+    api::{enums::v1::NamespaceState, operatorservice::v1 as operator, workflowservice::v1::*},
     prost::Message,
 };
 use tonic::Status;
 
 use crate::api::{
     Shared,
+    auth::Caller,
     backend::Namespace,
     call::{Call, Scope},
     checks::rate::{Class, Waiting},
@@ -47,6 +48,62 @@ pub(super) trait ApiRequest: Message + Default + Send + Sync + 'static {
     fn allowed_states(&self) -> &'static [NamespaceState] {
         &[NamespaceState::Registered, NamespaceState::Deprecated]
     }
+}
+
+/// A request about a namespace itself.
+pub(super) trait NamespaceRequest: Message + Default {
+    /// Either may be empty.
+    fn name_and_id(&self) -> (&str, &str);
+}
+
+macro_rules! namespace_requests {
+    ($($request:ty $(: $id:ident)?,)*) => {
+        $(impl NamespaceRequest for $request {
+            fn name_and_id(&self) -> (&str, &str) {
+                (&self.namespace, [$(&*self.$id,)? ""][0])
+            }
+        })*
+    };
+}
+
+namespace_requests! {
+    RegisterNamespaceRequest,
+    DescribeNamespaceRequest: id,
+    UpdateNamespaceRequest,
+    DeprecateNamespaceRequest,
+    operator::DeleteNamespaceRequest: namespace_id,
+    operator::ListSearchAttributesRequest,
+    operator::AddSearchAttributesRequest,
+    operator::RemoveSearchAttributesRequest,
+}
+
+/// A task token counts for nothing by itself: its bearer needs the role in the namespace that it names.
+pub(super) async fn authorize(
+    call: &Call,
+    request: &impl ApiRequest,
+) -> Result<Option<Box<Attempt>>, Status> {
+    let bytes = request.task_token().filter(|_| matches!(call.caller, Caller::Checked { .. }));
+    let token = bytes.and_then(|bytes| TaskToken::decode(bytes).ok());
+    authorize_in(call, request.namespace(), token.as_ref().map_or("", |token| &token.workflow().namespace_id))
+        .await
+}
+
+/// Demands the method's role in each namespace that a request names, and in the cluster if it names none.
+pub(super) async fn authorize_in(call: &Call, name: &str, id: &str) -> Result<Option<Box<Attempt>>, Status> {
+    let check =
+        |name: &str| call.caller.check(&call.shared, call.need, Some(name).filter(|name| !name.is_empty()));
+    if id.is_empty() || matches!(call.caller, Caller::Trusted(_)) {
+        return check(name);
+    }
+    let of_id = match call.shared.namespace_by_id(id).await {
+        Ok(namespace) => namespace.name.clone(),
+        Err(status) if status.code() == tonic::Code::NotFound => String::new(),
+        Err(status) => return Err(status),
+    };
+    if !name.is_empty() && name != of_id {
+        check(name)?;
+    }
+    check(&of_id)
 }
 
 /// Lets a call in, or says why not.

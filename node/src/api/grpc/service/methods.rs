@@ -1,13 +1,16 @@
-//! The methods that are served. Every other method of the API is answered UNIMPLEMENTED, which clients
-//! take for an older server.
+//! The methods that are served, each with the role that it needs. Every other method of the API is answered
+//! UNIMPLEMENTED, which clients take for an older server.
 
 use std::{collections::HashMap, future::Future, sync::LazyLock};
 
+use everlog_engine::base::access::Role;
+
 use super::{
     Method,
-    admission::{ApiRequest, admit},
+    admission::{ApiRequest, NamespaceRequest, admit, authorize, authorize_in},
 };
 use crate::api::{
+    auth::Need,
     call::{Answer, Call, Scope},
     grpc::wire,
     methods::{
@@ -17,6 +20,7 @@ use crate::api::{
         visibility, worker, workflow, workflow_task,
     },
 };
+use crate::base::audit::on_behalf;
 
 pub(super) fn find(path: &str) -> Option<&'static Method> {
     BY_PATH.get(path).copied()
@@ -31,28 +35,55 @@ async fn scoped<R: ApiRequest, Handled: Future<Output = Answer> + Send>(
     handler: impl FnOnce(Scope, R) -> Handled + Send,
 ) -> Answer {
     let request = R::decode(call.message.clone()).map_err(|error| wire::malformed(&error))?;
+    let attempt = authorize(&call, &request).await?;
     // Dropped with the call, which is what counts it.
     let (scope, _waiting) = admit(call, &request).await?;
-    handler(scope, request).await
+    on_behalf(attempt, handler(scope, request)).await
 }
 
-/// A call about the server or its namespaces: decoded and handled.
+/// A call about the server: decoded and handled. It needs its role in the whole cluster.
 async fn open<R: prost::Message + Default, Handled: Future<Output = Answer> + Send>(
     call: Call,
     handler: impl FnOnce(Call, R) -> Handled + Send,
 ) -> Answer {
+    unadmitted(call, |_| ("", ""), handler).await
+}
+
+/// A call about a namespace itself, which need not exist.
+async fn named<R: NamespaceRequest, Handled: Future<Output = Answer> + Send>(
+    call: Call,
+    handler: impl FnOnce(Call, R) -> Handled + Send,
+) -> Answer {
+    unadmitted(call, R::name_and_id, handler).await
+}
+
+async fn unadmitted<R: prost::Message + Default, Handled: Future<Output = Answer> + Send>(
+    call: Call,
+    name_and_id: fn(&R) -> (&str, &str),
+    handler: impl FnOnce(Call, R) -> Handled + Send,
+) -> Answer {
     let request = R::decode(call.message.clone()).map_err(|error| wire::malformed(&error))?;
+    let (name, id) = name_and_id(&request);
+    let attempt = authorize_in(&call, name, id).await?;
     if !call.forwarded {
         call.client.check()?;
     }
-    handler(call, request).await
+    on_behalf(attempt, handler(call, request)).await
 }
 
+const NOTHING: Need = Need::Nothing;
+const ANY_ROLE: Need = Need::AnyRole;
+const READ: Need = Need::Role(Role::Read);
+const WORKER: Need = Need::Role(Role::Worker);
+const WRITE: Need = Need::Role(Role::Write);
+const ADMIN: Need = Need::Role(Role::Admin);
+
 macro_rules! methods {
-    ($($service:literal: $($name:literal => $way:ident $handler:path,)*;)*) => {
+    ($($service:literal: $($name:literal => $need:ident $way:ident $handler:path,)*;)*) => {
         static METHODS: &[Method] = &[$($(Method {
             path: concat!("/", $service, "/", $name),
             operation: $name,
+            need: $need,
             run: |call| Box::pin($way(call, $handler)),
         }),*),*];
     };
@@ -60,151 +91,151 @@ macro_rules! methods {
 
 methods! {
     "temporal.api.workflowservice.v1.WorkflowService":
-        "GetSystemInfo" => open system::system_info,
-        "GetClusterInfo" => open system::cluster_info,
-        "RegisterNamespace" => open namespace::register,
-        "DescribeNamespace" => open namespace::describe,
-        "ListNamespaces" => open namespace::list,
-        "UpdateNamespace" => open namespace::update,
-        "DeprecateNamespace" => open namespace::deprecate,
-        "StartWorkflowExecution" => scoped start::start,
-        "SignalWithStartWorkflowExecution" => scoped start::signal_with_start,
-        "SignalWorkflowExecution" => scoped workflow::signal,
-        "RequestCancelWorkflowExecution" => scoped workflow::cancel,
-        "TerminateWorkflowExecution" => scoped workflow::terminate,
-        "DeleteWorkflowExecution" => scoped workflow::delete,
-        "ResetStickyTaskQueue" => scoped workflow::reset_sticky,
-        "ResetWorkflowExecution" => scoped reset::reset,
-        "UpdateWorkflowExecutionOptions" => scoped reset::update_options,
-        "QueryWorkflow" => scoped query::query,
-        "RespondQueryTaskCompleted" => scoped query::respond,
-        "UpdateWorkflowExecution" => scoped update::update,
-        "PollWorkflowExecutionUpdate" => scoped update::poll,
-        "ExecuteMultiOperation" => scoped update_with_start::execute,
-        "DescribeWorkflowExecution" => scoped describe::describe,
-        "GetWorkflowExecutionHistory" => scoped history::forward,
-        "GetWorkflowExecutionHistoryReverse" => scoped history::reverse,
-        "PollWorkflowTaskQueue" => scoped poll::workflow_task,
-        "PollActivityTaskQueue" => scoped poll::activity_task,
-        "RespondWorkflowTaskCompleted" => scoped workflow_task::completed,
-        "RespondWorkflowTaskFailed" => scoped workflow_task::failed,
-        "RecordActivityTaskHeartbeat" => scoped activity::heartbeat,
-        "RecordActivityTaskHeartbeatById" => scoped activity::heartbeat_by_id,
-        "RespondActivityTaskCompleted" => scoped activity::completed,
-        "RespondActivityTaskCompletedById" => scoped activity::completed_by_id,
-        "RespondActivityTaskFailed" => scoped activity::failed,
-        "RespondActivityTaskFailedById" => scoped activity::failed_by_id,
-        "RespondActivityTaskCanceled" => scoped activity::canceled,
-        "RespondActivityTaskCanceledById" => scoped activity::canceled_by_id,
-        "PauseActivity" => scoped activity_operations::pause,
-        "UnpauseActivity" => scoped activity_operations::unpause,
-        "ResetActivity" => scoped activity_operations::reset,
-        "UpdateActivityOptions" => scoped activity_operations::update_options,
-        "PauseActivityExecution" => scoped activity_operations::pause_execution,
-        "UnpauseActivityExecution" => scoped activity_operations::unpause_execution,
-        "ResetActivityExecution" => scoped activity_operations::reset_execution,
-        "UpdateActivityExecutionOptions" => scoped activity_operations::update_execution_options,
-        "StartActivityExecution" => scoped activity_execution::start,
-        "DescribeActivityExecution" => scoped activity_execution::describe,
-        "PollActivityExecution" => scoped activity_execution::poll,
-        "ListActivityExecutions" => scoped activity_execution::list,
-        "CountActivityExecutions" => scoped activity_execution::count,
-        "RequestCancelActivityExecution" => scoped activity_execution::cancel,
-        "TerminateActivityExecution" => scoped activity_execution::terminate,
-        "DeleteActivityExecution" => scoped activity_execution::delete,
-        "StartNexusOperationExecution" => scoped nexus_operation::start,
-        "DescribeNexusOperationExecution" => scoped nexus_operation::describe,
-        "PollNexusOperationExecution" => scoped nexus_operation::poll,
-        "ListNexusOperationExecutions" => scoped nexus_operation::list,
-        "CountNexusOperationExecutions" => scoped nexus_operation::count,
-        "RequestCancelNexusOperationExecution" => scoped nexus_operation::cancel,
-        "TerminateNexusOperationExecution" => scoped nexus_operation::terminate,
-        "DeleteNexusOperationExecution" => scoped nexus_operation::delete,
-        "DescribeTaskQueue" => scoped task_queue::describe,
-        "UpdateTaskQueueConfig" => scoped task_queue::configure,
-        "ListTaskQueuePartitions" => scoped task_queue::partitions,
-        "ShutdownWorker" => scoped task_queue::shutdown_worker,
-        "RecordWorkerHeartbeat" => scoped worker::heartbeat,
-        "ListWorkers" => scoped worker::list,
-        "CountWorkers" => scoped worker::count,
-        "DescribeWorker" => scoped worker::describe,
-        "StartBatchOperation" => scoped batch::start,
-        "StopBatchOperation" => scoped batch::stop,
-        "DescribeBatchOperation" => scoped batch::describe,
-        "ListBatchOperations" => scoped batch::list,
-        "CreateWorkflowRule" => scoped off::create_rule,
-        "DescribeWorkflowRule" => scoped off::describe_rule,
-        "DeleteWorkflowRule" => scoped off::delete_rule,
-        "ListWorkflowRules" => scoped off::list_rules,
-        "TriggerWorkflowRule" => scoped off::trigger_rule,
-        "PollWorkflowExecutionTimeSkipping" => scoped time_skipping::poll,
-        "FetchWorkerConfig" => scoped off::fetch_worker_config,
-        "UpdateWorkerConfig" => scoped off::update_worker_config,
-        "ListArchivedWorkflowExecutions" => scoped off::list_archived,
-        "PauseWorkflowExecution" => scoped pause::pause,
-        "UnpauseWorkflowExecution" => scoped pause::unpause,
-        "ListWorkflowExecutions" => scoped visibility::list,
-        "ScanWorkflowExecutions" => scoped visibility::scan,
-        "ListOpenWorkflowExecutions" => scoped visibility::list_open,
-        "ListClosedWorkflowExecutions" => scoped visibility::list_closed,
-        "CountWorkflowExecutions" => scoped visibility::count,
-        "CreateSchedule" => scoped schedule::create,
-        "DescribeSchedule" => scoped schedule::describe,
-        "UpdateSchedule" => scoped schedule::update,
-        "PatchSchedule" => scoped schedule::patch,
-        "DeleteSchedule" => scoped schedule::delete,
-        "ListSchedules" => scoped schedule::list,
-        "CountSchedules" => scoped schedule::count,
-        "ListScheduleMatchingTimes" => scoped schedule::matching_times,
-        "PollNexusTaskQueue" => scoped poll::nexus_task,
-        "RespondNexusTaskCompleted" => scoped nexus_task::completed,
-        "RespondNexusTaskFailed" => scoped nexus_task::failed,
-        "GetSearchAttributes" => open operator::get_search_attributes,
-        "CreateWorkerDeployment" => scoped deployment::create,
-        "DescribeWorkerDeployment" => scoped deployment::describe,
-        "ListWorkerDeployments" => scoped deployment::list,
-        "DeleteWorkerDeployment" => scoped deployment::delete,
-        "SetWorkerDeploymentManager" => scoped deployment::set_manager,
-        "SetWorkerDeploymentCurrentVersion" => scoped deployment::set_current,
-        "SetWorkerDeploymentRampingVersion" => scoped deployment::set_ramping,
-        "CreateWorkerDeploymentVersion" => scoped deployment::create_version,
-        "DescribeWorkerDeploymentVersion" => scoped deployment::describe_version,
-        "DeleteWorkerDeploymentVersion" => scoped deployment::delete_version,
-        "UpdateWorkerDeploymentVersionMetadata" => scoped deployment::update_metadata,
-        "UpdateWorkerDeploymentVersionComputeConfig" => scoped deployment::update_compute,
-        "ValidateWorkerDeploymentVersionComputeConfig" => scoped deployment::validate_compute,
-        "UpdateWorkerBuildIdCompatibility" => scoped older_versioning::update_sets,
-        "GetWorkerBuildIdCompatibility" => scoped older_versioning::get_sets,
-        "UpdateWorkerVersioningRules" => scoped older_versioning::update_rules,
-        "GetWorkerVersioningRules" => scoped older_versioning::get_rules,
-        "GetWorkerTaskReachability" => scoped older_versioning::task_reachability,
-        "DescribeDeployment" => scoped older_versioning::describe_deployment,
-        "ListDeployments" => scoped older_versioning::list_deployments,
-        "GetDeploymentReachability" => scoped older_versioning::deployment_reachability,
-        "GetCurrentDeployment" => scoped older_versioning::current_deployment,
-        "SetCurrentDeployment" => scoped older_versioning::set_current_deployment,
+        "GetSystemInfo" => NOTHING open system::system_info,
+        "GetClusterInfo" => ANY_ROLE open system::cluster_info,
+        "RegisterNamespace" => ADMIN named namespace::register,
+        "DescribeNamespace" => READ named namespace::describe,
+        "ListNamespaces" => ANY_ROLE open namespace::list,
+        "UpdateNamespace" => ADMIN named namespace::update,
+        "DeprecateNamespace" => ADMIN named namespace::deprecate,
+        "StartWorkflowExecution" => WRITE scoped start::start,
+        "SignalWithStartWorkflowExecution" => WRITE scoped start::signal_with_start,
+        "SignalWorkflowExecution" => WRITE scoped workflow::signal,
+        "RequestCancelWorkflowExecution" => WRITE scoped workflow::cancel,
+        "TerminateWorkflowExecution" => WRITE scoped workflow::terminate,
+        "DeleteWorkflowExecution" => WRITE scoped workflow::delete,
+        "ResetStickyTaskQueue" => WORKER scoped workflow::reset_sticky,
+        "ResetWorkflowExecution" => WRITE scoped reset::reset,
+        "UpdateWorkflowExecutionOptions" => WRITE scoped reset::update_options,
+        "QueryWorkflow" => READ scoped query::query,
+        "RespondQueryTaskCompleted" => WORKER scoped query::respond,
+        "UpdateWorkflowExecution" => WRITE scoped update::update,
+        "PollWorkflowExecutionUpdate" => READ scoped update::poll,
+        "ExecuteMultiOperation" => WRITE scoped update_with_start::execute,
+        "DescribeWorkflowExecution" => READ scoped describe::describe,
+        "GetWorkflowExecutionHistory" => READ scoped history::forward,
+        "GetWorkflowExecutionHistoryReverse" => READ scoped history::reverse,
+        "PollWorkflowTaskQueue" => WORKER scoped poll::workflow_task,
+        "PollActivityTaskQueue" => WORKER scoped poll::activity_task,
+        "RespondWorkflowTaskCompleted" => WORKER scoped workflow_task::completed,
+        "RespondWorkflowTaskFailed" => WORKER scoped workflow_task::failed,
+        "RecordActivityTaskHeartbeat" => WORKER scoped activity::heartbeat,
+        "RecordActivityTaskHeartbeatById" => WORKER scoped activity::heartbeat_by_id,
+        "RespondActivityTaskCompleted" => WORKER scoped activity::completed,
+        "RespondActivityTaskCompletedById" => WORKER scoped activity::completed_by_id,
+        "RespondActivityTaskFailed" => WORKER scoped activity::failed,
+        "RespondActivityTaskFailedById" => WORKER scoped activity::failed_by_id,
+        "RespondActivityTaskCanceled" => WORKER scoped activity::canceled,
+        "RespondActivityTaskCanceledById" => WORKER scoped activity::canceled_by_id,
+        "PauseActivity" => WRITE scoped activity_operations::pause,
+        "UnpauseActivity" => WRITE scoped activity_operations::unpause,
+        "ResetActivity" => WRITE scoped activity_operations::reset,
+        "UpdateActivityOptions" => WRITE scoped activity_operations::update_options,
+        "PauseActivityExecution" => WRITE scoped activity_operations::pause_execution,
+        "UnpauseActivityExecution" => WRITE scoped activity_operations::unpause_execution,
+        "ResetActivityExecution" => WRITE scoped activity_operations::reset_execution,
+        "UpdateActivityExecutionOptions" => WRITE scoped activity_operations::update_execution_options,
+        "StartActivityExecution" => WRITE scoped activity_execution::start,
+        "DescribeActivityExecution" => READ scoped activity_execution::describe,
+        "PollActivityExecution" => READ scoped activity_execution::poll,
+        "ListActivityExecutions" => READ scoped activity_execution::list,
+        "CountActivityExecutions" => READ scoped activity_execution::count,
+        "RequestCancelActivityExecution" => WRITE scoped activity_execution::cancel,
+        "TerminateActivityExecution" => WRITE scoped activity_execution::terminate,
+        "DeleteActivityExecution" => WRITE scoped activity_execution::delete,
+        "StartNexusOperationExecution" => WRITE scoped nexus_operation::start,
+        "DescribeNexusOperationExecution" => READ scoped nexus_operation::describe,
+        "PollNexusOperationExecution" => READ scoped nexus_operation::poll,
+        "ListNexusOperationExecutions" => READ scoped nexus_operation::list,
+        "CountNexusOperationExecutions" => READ scoped nexus_operation::count,
+        "RequestCancelNexusOperationExecution" => WRITE scoped nexus_operation::cancel,
+        "TerminateNexusOperationExecution" => WRITE scoped nexus_operation::terminate,
+        "DeleteNexusOperationExecution" => WRITE scoped nexus_operation::delete,
+        "DescribeTaskQueue" => READ scoped task_queue::describe,
+        "UpdateTaskQueueConfig" => WRITE scoped task_queue::configure,
+        "ListTaskQueuePartitions" => READ scoped task_queue::partitions,
+        "ShutdownWorker" => WORKER scoped task_queue::shutdown_worker,
+        "RecordWorkerHeartbeat" => WORKER scoped worker::heartbeat,
+        "ListWorkers" => READ scoped worker::list,
+        "CountWorkers" => READ scoped worker::count,
+        "DescribeWorker" => READ scoped worker::describe,
+        "StartBatchOperation" => WRITE scoped batch::start,
+        "StopBatchOperation" => WRITE scoped batch::stop,
+        "DescribeBatchOperation" => READ scoped batch::describe,
+        "ListBatchOperations" => READ scoped batch::list,
+        "CreateWorkflowRule" => WRITE scoped off::create_rule,
+        "DescribeWorkflowRule" => READ scoped off::describe_rule,
+        "DeleteWorkflowRule" => WRITE scoped off::delete_rule,
+        "ListWorkflowRules" => READ scoped off::list_rules,
+        "TriggerWorkflowRule" => WRITE scoped off::trigger_rule,
+        "PollWorkflowExecutionTimeSkipping" => READ scoped time_skipping::poll,
+        "FetchWorkerConfig" => READ scoped off::fetch_worker_config,
+        "UpdateWorkerConfig" => WRITE scoped off::update_worker_config,
+        "ListArchivedWorkflowExecutions" => READ scoped off::list_archived,
+        "PauseWorkflowExecution" => WRITE scoped pause::pause,
+        "UnpauseWorkflowExecution" => WRITE scoped pause::unpause,
+        "ListWorkflowExecutions" => READ scoped visibility::list,
+        "ScanWorkflowExecutions" => READ scoped visibility::scan,
+        "ListOpenWorkflowExecutions" => READ scoped visibility::list_open,
+        "ListClosedWorkflowExecutions" => READ scoped visibility::list_closed,
+        "CountWorkflowExecutions" => READ scoped visibility::count,
+        "CreateSchedule" => WRITE scoped schedule::create,
+        "DescribeSchedule" => READ scoped schedule::describe,
+        "UpdateSchedule" => WRITE scoped schedule::update,
+        "PatchSchedule" => WRITE scoped schedule::patch,
+        "DeleteSchedule" => WRITE scoped schedule::delete,
+        "ListSchedules" => READ scoped schedule::list,
+        "CountSchedules" => READ scoped schedule::count,
+        "ListScheduleMatchingTimes" => READ scoped schedule::matching_times,
+        "PollNexusTaskQueue" => WORKER scoped poll::nexus_task,
+        "RespondNexusTaskCompleted" => WORKER scoped nexus_task::completed,
+        "RespondNexusTaskFailed" => WORKER scoped nexus_task::failed,
+        "GetSearchAttributes" => ANY_ROLE open operator::get_search_attributes,
+        "CreateWorkerDeployment" => WRITE scoped deployment::create,
+        "DescribeWorkerDeployment" => READ scoped deployment::describe,
+        "ListWorkerDeployments" => READ scoped deployment::list,
+        "DeleteWorkerDeployment" => WRITE scoped deployment::delete,
+        "SetWorkerDeploymentManager" => WRITE scoped deployment::set_manager,
+        "SetWorkerDeploymentCurrentVersion" => WRITE scoped deployment::set_current,
+        "SetWorkerDeploymentRampingVersion" => WRITE scoped deployment::set_ramping,
+        "CreateWorkerDeploymentVersion" => WRITE scoped deployment::create_version,
+        "DescribeWorkerDeploymentVersion" => READ scoped deployment::describe_version,
+        "DeleteWorkerDeploymentVersion" => WRITE scoped deployment::delete_version,
+        "UpdateWorkerDeploymentVersionMetadata" => WRITE scoped deployment::update_metadata,
+        "UpdateWorkerDeploymentVersionComputeConfig" => WRITE scoped deployment::update_compute,
+        "ValidateWorkerDeploymentVersionComputeConfig" => READ scoped deployment::validate_compute,
+        "UpdateWorkerBuildIdCompatibility" => WRITE scoped older_versioning::update_sets,
+        "GetWorkerBuildIdCompatibility" => READ scoped older_versioning::get_sets,
+        "UpdateWorkerVersioningRules" => WRITE scoped older_versioning::update_rules,
+        "GetWorkerVersioningRules" => READ scoped older_versioning::get_rules,
+        "GetWorkerTaskReachability" => READ scoped older_versioning::task_reachability,
+        "DescribeDeployment" => READ scoped older_versioning::describe_deployment,
+        "ListDeployments" => READ scoped older_versioning::list_deployments,
+        "GetDeploymentReachability" => READ scoped older_versioning::deployment_reachability,
+        "GetCurrentDeployment" => READ scoped older_versioning::current_deployment,
+        "SetCurrentDeployment" => WRITE scoped older_versioning::set_current_deployment,
     ;
     "temporal.api.operatorservice.v1.OperatorService":
-        "ListSearchAttributes" => open operator::list_search_attributes,
-        "AddSearchAttributes" => open operator::add_search_attributes,
-        "RemoveSearchAttributes" => open operator::remove_search_attributes,
-        "ListClusters" => open operator::list_clusters,
-        "DeleteNamespace" => open namespace::delete,
-        "AddOrUpdateRemoteCluster" => open off::add_remote_cluster,
-        "RemoveRemoteCluster" => open off::remove_remote_cluster,
-        "CreateNexusEndpoint" => open nexus_endpoint::create,
-        "UpdateNexusEndpoint" => open nexus_endpoint::update,
-        "DeleteNexusEndpoint" => open nexus_endpoint::delete,
-        "GetNexusEndpoint" => open nexus_endpoint::get,
-        "ListNexusEndpoints" => open nexus_endpoint::list,
+        "ListSearchAttributes" => READ named operator::list_search_attributes,
+        "AddSearchAttributes" => ADMIN named operator::add_search_attributes,
+        "RemoveSearchAttributes" => ADMIN named operator::remove_search_attributes,
+        "ListClusters" => READ open operator::list_clusters,
+        "DeleteNamespace" => ADMIN named namespace::delete,
+        "AddOrUpdateRemoteCluster" => ADMIN open off::add_remote_cluster,
+        "RemoveRemoteCluster" => ADMIN open off::remove_remote_cluster,
+        "CreateNexusEndpoint" => ADMIN open nexus_endpoint::create,
+        "UpdateNexusEndpoint" => ADMIN open nexus_endpoint::update,
+        "DeleteNexusEndpoint" => ADMIN open nexus_endpoint::delete,
+        "GetNexusEndpoint" => READ open nexus_endpoint::get,
+        "ListNexusEndpoints" => READ open nexus_endpoint::list,
     ;
     "temporal.api.testservice.v1.TestService":
-        "LockTimeSkipping" => open test_service::lock,
-        "UnlockTimeSkipping" => open test_service::unlock,
-        "Sleep" => open test_service::sleep,
-        "SleepUntil" => open test_service::sleep_until,
-        "UnlockTimeSkippingWithSleep" => open test_service::sleep_unlocked,
-        "GetCurrentTime" => open test_service::current_time,
+        "LockTimeSkipping" => ADMIN open test_service::lock,
+        "UnlockTimeSkipping" => ADMIN open test_service::unlock,
+        "Sleep" => ADMIN open test_service::sleep,
+        "SleepUntil" => ADMIN open test_service::sleep_until,
+        "UnlockTimeSkippingWithSleep" => ADMIN open test_service::sleep_unlocked,
+        "GetCurrentTime" => READ open test_service::current_time,
     ;
 }
 

@@ -1,0 +1,65 @@
+//! Who calls, and the roles that a caller has.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+/// The real server's name for "all namespaces, and the cluster" (common/authorization/default_jwt_claim_mapper.go).
+const SYSTEM: &str = "temporal-system";
+
+/// A caller whose credential was checked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Principal {
+    /// `jwt`, `api-key` or `certificate`. Empty for a caller without a valid credential.
+    pub kind: String,
+    pub name: String,
+}
+
+/// Each role includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    Read,
+    Worker,
+    Write,
+    Admin,
+}
+
+const ROLES: [(Role, &str); 4] =
+    [(Role::Read, "read"), (Role::Worker, "worker"), (Role::Write, "write"), (Role::Admin, "admin")];
+
+/// A role in one namespace or in all of them, written `namespace:role`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Permission {
+    /// None: all, and the cluster.
+    pub namespace: Option<String>,
+    pub role: Role,
+}
+
+impl Permission {
+    /// No namespace means the cluster.
+    pub fn allows(&self, role: Role, namespace: Option<&str>) -> bool {
+        self.role >= role && (self.namespace.is_none() || self.namespace.as_deref() == namespace)
+    }
+}
+
+impl FromStr for Permission {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Permission, String> {
+        let read = text.rsplit_once(':').filter(|(namespace, _)| !namespace.is_empty()).and_then(
+            |(namespace, role)| {
+                let (role, _) = ROLES.into_iter().find(|(_, name)| name.eq_ignore_ascii_case(role))?;
+                Some(Permission { namespace: (namespace != SYSTEM).then(|| namespace.to_owned()), role })
+            },
+        );
+        read.ok_or_else(|| {
+            format!("`{text}` is not NAMESPACE:read|worker|write|admin; `{SYSTEM}` means all namespaces")
+        })
+    }
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.kind.is_empty() { f.write_str("anonymous") } else { write!(f, "{}:{}", self.kind, self.name) }
+    }
+}

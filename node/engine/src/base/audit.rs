@@ -1,0 +1,126 @@
+//! The audit log: who did what. The record of an act travels in the same entry of the log as its effect.
+//!
+//! An [`Envelope`] lies around that entry. Its records become rows of the shard's first slot, ordered by time.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::{
+    access::Principal,
+    codec::{self, CodecError},
+    reject::Reject,
+    rows::{self, Kind, Rows},
+    time::Time,
+};
+
+pub const ENVELOPE_KIND: u8 = b'U';
+const RECORD_KIND: u8 = b'u';
+const VERSION: u8 = 1;
+/// Callers choose these texts.
+const TEXT_BYTES_MAX: usize = 1_000;
+
+/// A call that changed something, or was refused.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Act {
+    pub principal: Principal,
+    /// The address of the caller's connection.
+    pub from: String,
+    pub operation: String,
+    pub namespace: String,
+    /// Such as `workflow order-7`.
+    pub subject: String,
+    pub outcome: String,
+}
+
+/// A call on its way to a decision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempt {
+    pub act: Act,
+    /// It is recorded only if it changes something: workers call all the time.
+    pub is_routine: bool,
+}
+
+impl Act {
+    /// The same with the result of its decision.
+    pub fn decided(self, has_changed: bool, reject: Option<&Reject>) -> Act {
+        let outcome = match (reject, has_changed) {
+            (Some(reject), _) => format!("refused: {}", variant(reject)),
+            (None, true) => "done".to_owned(),
+            // A repetition, or an update that a worker is still to decide.
+            (None, false) => "accepted".to_owned(),
+        };
+        Act { outcome, ..self }
+    }
+
+    pub fn shortened(mut self) -> Act {
+        for text in [&mut self.principal.name, &mut self.namespace, &mut self.subject, &mut self.outcome] {
+            text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+            text.shrink_to_fit();
+        }
+        self
+    }
+}
+
+/// The name of an enum's variant, without its content, which may be a user's data.
+pub fn variant(value: &impl std::fmt::Debug) -> String {
+    format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditRecord {
+    /// Later than that of any record before it in its slot.
+    pub at: Time,
+    pub slot: u16,
+    /// The entry with the act.
+    pub shard: u16,
+    pub index: u64,
+    pub act: Act,
+}
+
+impl AuditRecord {
+    pub fn decode(bytes: &[u8]) -> Result<AuditRecord, CodecError> {
+        codec::decode(RECORD_KIND, VERSION, bytes)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(RECORD_KIND, VERSION, self)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Envelope {
+    pub at: Time,
+    pub acts: Vec<Act>,
+    /// Records that have outlived their retention, by slot and time.
+    pub expired: Vec<(u16, Time)>,
+}
+
+impl Envelope {
+    /// `entry` is empty if the acts had no effect.
+    pub fn around(&self, entry: &[u8]) -> Vec<u8> {
+        let mut bytes = vec![ENVELOPE_KIND, VERSION];
+        codec::append_framed(&mut bytes, self);
+        bytes.extend_from_slice(entry);
+        bytes
+    }
+
+    pub fn open(bytes: &[u8]) -> Result<(Envelope, &[u8]), CodecError> {
+        let mut entry = codec::body(ENVELOPE_KIND, VERSION, bytes)?;
+        Ok((codec::decode_body(codec::take_framed(&mut entry)?)?, entry))
+    }
+
+    pub fn apply(self, rows: &mut impl Rows, slot: u16, shard: u16, index: u64) {
+        // The clocks of leaders differ, and a reader who goes on behind a time must miss nothing.
+        let latest = rows::kind_start(slot, Kind::Audit);
+        let mut at = Time(rows.get(&latest).and_then(|it| it.try_into().ok()).map_or(0, i64::from_be_bytes));
+        for act in self.acts {
+            at = self.at.max(Time(at.0.saturating_add(1)));
+            rows.put_new(row_key(slot, at), AuditRecord { at, slot, shard, index, act }.encode());
+        }
+        rows.put(latest, at.0.to_be_bytes().into());
+        self.expired.into_iter().for_each(|(slot, at)| rows.delete(row_key(slot, at)));
+    }
+}
+
+pub fn row_key(slot: u16, at: Time) -> Vec<u8> {
+    rows::time_key(slot, Kind::Audit, at)
+}

@@ -1,0 +1,54 @@
+//! API keys. The cluster keeps only their hashes.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Cluster, Fact, Reply};
+use crate::base::{access::Permission, codec, reject::Reject, time::Time};
+
+const KEYS_MAX: usize = 10_000;
+const KEY_BYTES_MAX: usize = 4 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiKey {
+    pub name: String,
+    /// SHA-256 of the key.
+    pub hash: Vec<u8>,
+    /// Each as `namespace:role`.
+    pub permissions: Vec<String>,
+    pub expires: Time,
+}
+
+pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Fact>, Reply), Reject> {
+    let is_plain = key.name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+    if !is_plain || key.name.is_empty() || codec::size(key) > KEY_BYTES_MAX {
+        let why = format!(
+            "a key's name has letters, digits, - and _, and with its roles at most {KEY_BYTES_MAX} bytes"
+        );
+        return Err(Reject::InvalidArgument(why));
+    }
+    key.permissions
+        .iter()
+        .try_for_each(|it| it.parse::<Permission>().map(drop))
+        .map_err(Reject::InvalidArgument)?;
+    if cluster.api_keys.get(&key.name).is_some_and(|known| **known != *key) {
+        return Err(Reject::FailedPrecondition(format!("there is a key {} already", key.name)));
+    }
+    if cluster.api_keys.len() >= KEYS_MAX {
+        return Err(Reject::FailedPrecondition(format!("there are {KEYS_MAX} keys already")));
+    }
+    Ok((vec![Fact::ApiKey(key.clone())], Reply::Done))
+}
+
+pub(super) fn revoke(cluster: &Cluster, name: &str) -> Result<(Vec<Fact>, Reply), Reject> {
+    let key =
+        cluster.api_keys.get(name).ok_or_else(|| Reject::NotFound(format!("there is no key {name}")))?;
+    Ok((vec![Fact::ApiKeyRevoked { name: key.name.clone() }], Reply::Done))
+}
+
+impl Cluster {
+    pub(super) fn put_api_key(&mut self, key: ApiKey) {
+        Arc::make_mut(&mut self.api_keys).insert(key.name.clone(), Arc::new(key));
+    }
+}

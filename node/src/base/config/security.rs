@@ -1,0 +1,131 @@
+//! The keys for TLS, identities and roles. `docs/security.md` explains them.
+
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
+
+use everlog_engine::base::access::Permission;
+use serde::{Deserialize, Serialize};
+
+use super::{Config, Error, require};
+
+/// The name that `everlog cert` gives to nodes and operators.
+pub const PEER_NAME: &str = "everlog-peer";
+
+/// A running cluster goes through these in order, node by node.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    Off,
+    /// Used where the other side can, and demanded of nobody.
+    Permissive,
+    #[default]
+    Required,
+}
+
+/// Files in PEM. They are read again when they change.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields)]
+pub struct Tls {
+    #[serde(default)]
+    pub mode: Mode,
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    /// Who must have signed the other side's certificate.
+    pub authority: Option<PathBuf>,
+    /// The other side must have a certificate with one of these names. Empty: it needs none, or [`PEER_NAME`] as a peer.
+    #[serde(default)]
+    pub names: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Auth {
+    pub mode: Mode,
+    pub jwt: Option<Jwt>,
+    /// Permissions by the groups in a token, and by the names in a client's certificate.
+    pub groups: BTreeMap<String, Vec<String>>,
+    pub certificates: BTreeMap<String, Vec<String>>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Jwt {
+    /// The file or URL of a JSON Web Key Set.
+    pub keys: String,
+    pub refresh_seconds: u64,
+    pub issuer: String,
+    pub audience: String,
+    /// Names of claims, or paths to them such as `realm_access.roles`.
+    pub name_claim: String,
+    pub permissions_claim: String,
+    pub groups_claim: String,
+}
+
+impl Default for Jwt {
+    fn default() -> Jwt {
+        let [keys, issuer, audience, name_claim, permissions_claim, groups_claim] =
+            ["", "", "", "sub", "permissions", "groups"].map(str::to_owned);
+        Jwt { keys, refresh_seconds: 60, issuer, audience, name_claim, permissions_claim, groups_claim }
+    }
+}
+
+impl Config {
+    /// Whether every caller of the API is encrypted and known.
+    pub fn is_api_protected(&self) -> bool {
+        let has_roles = self.auth.as_ref().is_some_and(|auth| auth.mode == Mode::Required);
+        self.api
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.mode == Mode::Required && (has_roles || !tls.names.is_empty()))
+    }
+
+    pub(super) fn validate_security(&self) -> Result<(), Error> {
+        let has_authority = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.authority.is_some());
+        require(
+            self.peer.tls.is_none() || has_authority(&self.peer.tls),
+            "peer.tls",
+            "needs an `authority`",
+        )?;
+        for (key, tls) in [("api.tls", &self.api.tls), ("metrics.tls", &self.metrics.tls)] {
+            require(
+                tls.as_ref().is_none_or(|tls| tls.names.is_empty()) || has_authority(tls),
+                key,
+                "needs an `authority` for its `names`",
+            )?;
+        }
+        if let Some(auth) = &self.auth {
+            for (key, table) in [("auth.groups", &auth.groups), ("auth.certificates", &auth.certificates)] {
+                let are_valid = table.values().flatten().all(|it| it.parse::<Permission>().is_ok());
+                require(are_valid, key, "must have lists of NAMESPACE:read|worker|write|admin")?;
+            }
+            require(
+                auth.certificates.is_empty() || has_authority(&self.api.tls),
+                "auth.certificates",
+                "needs `api.tls.authority`",
+            )?;
+            let is_whole =
+                |jwt: &Jwt| ![&jwt.keys, &jwt.audience].contains(&&String::new()) && jwt.refresh_seconds > 0;
+            require(
+                auth.jwt.iter().all(is_whole),
+                "auth.jwt",
+                "needs `keys`, an `audience`, and `refresh_seconds` above 0",
+            )?;
+        }
+        let is_trusted = |listen: SocketAddr| self.insecure || listen.ip().is_loopback();
+        let (peer, api) =
+            (self.peer.tls.as_ref().is_some_and(|tls| tls.mode == Mode::Required), self.is_api_protected());
+        for (key, listen, is_protected) in [
+            ("peer.listen", Some(self.peer.listen), peer),
+            ("api.listen", Some(self.api.listen), api),
+            ("api.http_listen", self.api.http_listen, api),
+            ("ui.listen", self.ui.listen, api),
+        ] {
+            require(
+                is_protected || listen.is_none_or(is_trusted),
+                key,
+                "can be reached by other machines and has no TLS with authentication; require both, use a loopback \
+                 address, or set `insecure = true` in a network that you trust",
+            )?;
+        }
+        Ok(())
+    }
+}

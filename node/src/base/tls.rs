@@ -1,0 +1,208 @@
+//! TLS for one side of connections, from files that may change at any time.
+
+use std::{
+    io,
+    net::SocketAddr,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use rustls::{
+    ClientConfig, CommonState, RootCertStore, ServerConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
+    server::WebPkiClientVerifier,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_parser::extensions::GeneralName;
+
+use super::config::{self, Mode, PEER_NAME};
+
+/// The first byte of a connection that speaks TLS (RFC 8446, 5.1).
+pub const HANDSHAKE: u8 = 22;
+const READ_EVERY: Duration = Duration::from_secs(1);
+
+/// A connection, encrypted or not.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// The other end of a connection. Each request has it as an extension.
+#[derive(Clone, Debug, Default)]
+pub struct Remote {
+    pub address: Option<SocketAddr>,
+    /// Of its certificate, which was verified.
+    pub names: Arc<[String]>,
+}
+
+impl Remote {
+    pub fn of(extensions: &http::Extensions) -> Remote {
+        extensions.get().cloned().unwrap_or_default()
+    }
+
+    pub fn place(&self) -> String {
+        self.address.map(|address| address.to_string()).unwrap_or_default()
+    }
+}
+
+pub struct Tls {
+    config: config::Tls,
+    protocol: &'static str,
+    loaded: Mutex<Loaded>,
+}
+
+struct Loaded {
+    sides: (TlsAcceptor, TlsConnector),
+    /// Certificate, key and authority as they were last read, and when.
+    files: [Vec<u8>; 3],
+    read: Instant,
+}
+
+/// To be called before anything speaks TLS.
+pub fn prepare() {
+    // It fails if it was done before.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+}
+
+/// A client for a server that is trusted with identities: over HTTPS, or on this machine.
+pub fn client_for(url: &str, timeout: Duration) -> Result<reqwest::Client> {
+    prepare();
+    let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is no URL"))?;
+    let client = reqwest::Client::builder().timeout(timeout);
+    if url.scheme() == "https" {
+        return Ok(client.https_only(true).build()?);
+    }
+    ensure!(
+        matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")),
+        "{url} is on another machine, and needs https"
+    );
+    Ok(client.no_proxy().tls_certs_only([]).build()?)
+}
+
+impl Tls {
+    /// None if it is off. `protocol` is the name for ALPN.
+    pub fn new(config: Option<&config::Tls>, protocol: &'static str) -> Result<Option<Arc<Tls>>> {
+        let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
+        prepare();
+        let files = read(&config)?;
+        let sides = load(&config, &files, protocol)
+            .with_context(|| format!("{} cannot be used", config.certificate.display()))?;
+        Ok(Some(Arc::new(Tls {
+            config,
+            protocol,
+            loaded: Mutex::new(Loaded { sides, files, read: Instant::now() }),
+        })))
+    }
+
+    /// The same between nodes, where both sides always have a certificate.
+    pub fn mutual(config: Option<&config::Tls>) -> Result<Option<Arc<Tls>>> {
+        let mut config = config.cloned();
+        if let Some(config) = config.as_mut().filter(|config| config.names.is_empty()) {
+            config.names.push(PEER_NAME.to_owned());
+        }
+        Tls::new(config.as_ref(), "h2")
+    }
+
+    pub fn is_required(&self) -> bool {
+        self.config.mode == Mode::Required
+    }
+
+    /// Returns the names of the client's certificate, too.
+    pub async fn accept(&self, socket: TcpStream) -> io::Result<(impl Stream + use<>, Arc<[String]>)> {
+        let stream = self.sides().0.accept(socket).await?;
+        let names = self.check(stream.get_ref().1)?;
+        Ok((stream, names))
+    }
+
+    pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<impl Stream + use<>> {
+        let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let stream = self.sides().1.connect(host, socket).await?;
+        self.check(stream.get_ref().1)?;
+        Ok(stream)
+    }
+
+    fn check(&self, connection: &CommonState) -> io::Result<Arc<[String]>> {
+        let names =
+            connection.peer_certificates().and_then(|chain| names(chain.first()?)).unwrap_or_default();
+        let allowed = &self.config.names;
+        if !allowed.is_empty() && !names.iter().any(|name| allowed.contains(name)) {
+            return Err(io::Error::other(format!(
+                "the certificate has the names {names:?}, and none of {allowed:?}"
+            )));
+        }
+        Ok(names.into())
+    }
+
+    /// Files that do not fit together, such as a new key beside the old certificate, change nothing.
+    fn sides(&self) -> (TlsAcceptor, TlsConnector) {
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded.read.elapsed() >= READ_EVERY {
+            let (files, path) = (read(&self.config).unwrap_or_default(), self.config.certificate.display());
+            if files != loaded.files {
+                match load(&self.config, &files, self.protocol) {
+                    Ok(sides) => loaded.sides = sides,
+                    Err(error) => {
+                        tracing::warn!(%path, "the files for TLS have changed, and the old ones stay in use: {error:#}")
+                    }
+                }
+            }
+            (loaded.files, loaded.read) = (files, Instant::now());
+        }
+        loaded.sides.clone()
+    }
+}
+
+fn read(config: &config::Tls) -> Result<[Vec<u8>; 3]> {
+    let read =
+        |path: &Path| std::fs::read(path).with_context(|| format!("{} cannot be read", path.display()));
+    Ok([
+        read(&config.certificate)?,
+        read(&config.key)?,
+        config.authority.as_deref().map_or(Ok(Vec::new()), read)?,
+    ])
+}
+
+fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<(TlsAcceptor, TlsConnector)> {
+    let [certificate, key, authority] = files;
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate).collect::<Result<_, _>>()?;
+    ensure!(!chain.is_empty(), "there is no certificate");
+    let (key, mut roots) =
+        (PrivateKeyDer::from_pem_slice(key).context("there is no key")?, RootCertStore::empty());
+    for root in CertificateDer::pem_slice_iter(authority) {
+        roots.add(root?)?;
+    }
+    let clients = WebPkiClientVerifier::builder(roots.clone().into());
+    let clients = match config.authority {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(_) if config.names.is_empty() => clients.allow_unauthenticated().build()?,
+        Some(_) => clients.build()?,
+    };
+    let mut server = ServerConfig::builder()
+        .with_client_cert_verifier(clients)
+        .with_single_cert(chain.clone(), key.clone_key())?;
+    // A session that is resumed again and again would outlive its certificate.
+    (server.session_storage, server.send_tls13_tickets) =
+        (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
+    let mut client =
+        ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?;
+    (server.alpn_protocols, client.alpn_protocols) = (vec![protocol.into()], vec![protocol.into()]);
+    Ok((Arc::new(server).into(), Arc::new(client).into()))
+}
+
+/// The common name, then the alternative names that are hosts, URIs or mail addresses.
+fn names(certificate: &CertificateDer<'_>) -> Option<Vec<String>> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let common = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
+    let others =
+        certificate.subject_alternative_name().ok()?.into_iter().flat_map(|it| &it.value.general_names);
+    let others = others.filter_map(|name| match name {
+        GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => Some(*name),
+        _ => None,
+    });
+    Some(common.chain(others).map(str::to_owned).collect())
+}

@@ -1,0 +1,187 @@
+//! The audit log: its reading, its retention, and the records of calls that reached no shard.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use everlog_engine::base::{
+    audit::{Act, AuditRecord, Envelope, row_key},
+    key::SLOTS_PER_BLOCK,
+    reject::Reject,
+    time::Time,
+};
+use everlog_raft_store::Payload;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::shells::{
+    barrier,
+    cluster::CLUSTER_SHARD,
+    messages::{self, NodeMessage, NodeReply, misfit},
+    router::Router,
+};
+
+const PAGE_RECORDS: usize = 1_000;
+/// Strangers must not fill the disks. A node records so many refusals at once, and so many a second in the long run.
+const REFUSALS_BURST: usize = 5_000;
+const REFUSALS_PER_SECOND: usize = 10;
+const EXPIRE_EVERY: Duration = Duration::from_secs(600);
+
+/// How far a reader has come.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AuditCursor {
+    pub since: Time,
+    /// By slot: the time of the last record that it has.
+    pub read: BTreeMap<u16, Time>,
+}
+
+/// Acts that have no entry of their own, on their way to shard 0.
+#[derive(Default)]
+pub struct Unrecorded(Mutex<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    acts: VecDeque<Act>,
+    /// Of the burst.
+    used: usize,
+    dropped: u64,
+}
+
+impl Unrecorded {
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, act: Act) {
+        let mut waiting = self.lock();
+        // A flood of strangers leaves room for those who are known.
+        if waiting.used < if act.principal.kind.is_empty() { REFUSALS_BURST } else { 2 * REFUSALS_BURST } {
+            waiting.used += 1;
+            waiting.acts.push_back(act.shortened());
+        } else {
+            waiting.dropped += 1;
+        }
+    }
+
+    fn of_one_second(&self) -> Vec<Act> {
+        let mut waiting = self.lock();
+        waiting.used = waiting.used.saturating_sub(REFUSALS_PER_SECOND);
+        let (dropped, count) = (std::mem::take(&mut waiting.dropped), waiting.acts.len().min(PAGE_RECORDS));
+        let rest = (dropped > 0)
+            .then(|| Act { outcome: format!("{dropped} more calls have no record"), ..Act::default() });
+        waiting.acts.drain(..count).chain(rest).collect()
+    }
+}
+
+/// Records that the present call has asked for something that is no decision of a shard.
+pub fn note(router: &Router, operation: &str, subject: String) {
+    if let Some(attempt) = crate::base::audit::attempt() {
+        router
+            .unrecorded()
+            .add(Act { operation: operation.to_owned(), subject, ..attempt.act }.decided(false, None));
+    }
+}
+
+/// Writes them for ever. Those that a change of the leader leaves in doubt may be written twice.
+pub async fn keep_recording(router: Router) {
+    let mut acts = Vec::new();
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        if acts.is_empty() {
+            acts = router.unrecorded().of_one_second();
+        }
+        if !acts.is_empty()
+            && messages::send(&router, CLUSTER_SHARD, NodeMessage::Record(acts.clone())).await.is_ok()
+        {
+            acts.clear();
+        }
+    }
+}
+
+/// Writes an envelope without an entry, as the leader of a shard.
+pub async fn write(
+    router: &Router,
+    shard: u16,
+    acts: Vec<Act>,
+    expired: Vec<(u16, Time)>,
+) -> Result<(), Reject> {
+    let (group, envelope) = (router.group(shard)?, Envelope { at: router.clock().time(), acts, expired });
+    let term = group.leadership().borrow().term;
+    let written = group.propose(term, Payload::new(envelope.around(&[]))).await;
+    written.map(drop).map_err(|error| Reject::Unavailable(error.to_string()))
+}
+
+/// The next records in the order of time: of a shard that this node leads, or of all.
+pub async fn read(
+    router: &Router,
+    shard: Option<u16>,
+    cursor: AuditCursor,
+) -> Result<Vec<AuditRecord>, Reject> {
+    if let Some(shard) = shard {
+        barrier::committed_here(router, shard).await?;
+        return page(router, shard, cursor, Time::NEVER).await;
+    }
+    let of = |shard| {
+        messages::send(router, shard, NodeMessage::Audit { shard: Some(shard), cursor: cursor.clone() })
+    };
+    let mut all = Vec::new();
+    for reply in futures::future::try_join_all(router.shards().map(of)).await? {
+        let NodeReply::Audit(records) = reply else { return Err(misfit()) };
+        all.extend(records);
+    }
+    Ok(earliest(all))
+}
+
+async fn page(
+    router: &Router,
+    shard: u16,
+    cursor: AuditCursor,
+    before: Time,
+) -> Result<Vec<AuditRecord>, Reject> {
+    let router = router.clone();
+    let read = tokio::task::spawn_blocking(move || {
+        // Any block may have been the first of a shard, before a restore.
+        let slots = router.register().slots(shard).iter().step_by(SLOTS_PER_BLOCK.into());
+        let rows = slots.flat_map(|slot| {
+            let from = cursor.read.get(slot).map_or(cursor.since, |last| Time(last.0.saturating_add(1)));
+            router.tables().scan(row_key(*slot, from.min(before)), row_key(*slot, before)).take(PAGE_RECORDS)
+        });
+        rows.map(|(_, value)| AuditRecord::decode(&value.to_bytes())).collect::<Result<_, _>>()
+    });
+    let records = read.await.map_err(|error| Reject::Internal(error.to_string()))?;
+    records.map(earliest).map_err(|error| Reject::Internal(error.to_string()))
+}
+
+fn earliest(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
+    records.sort_by_key(|record| record.at);
+    records.truncate(PAGE_RECORDS);
+    records
+}
+
+/// Removes old records of the shards that this node leads, for ever. None if `retention` is zero.
+pub async fn expire(router: Router, retention: Duration) {
+    while !retention.is_zero() {
+        sleep(EXPIRE_EVERY).await;
+        for shard in router.shards() {
+            if let Err(reject) = expire_in(&router, shard, router.clock().time() - retention).await {
+                tracing::warn!(shard, ?reject, "old records of the audit log stay for now");
+            }
+        }
+    }
+}
+
+async fn expire_in(router: &Router, shard: u16, before: Time) -> Result<(), Reject> {
+    let mut cursor = AuditCursor::default();
+    while router.leads(shard) && router.clock().is_certain() {
+        let expired: Vec<_> =
+            page(router, shard, cursor.clone(), before).await?.iter().map(|it| (it.slot, it.at)).collect();
+        if expired.is_empty() {
+            break;
+        }
+        cursor.read.extend(expired.clone());
+        write(router, shard, Vec::new(), expired).await?;
+    }
+    Ok(())
+}
