@@ -19,10 +19,14 @@ use openraft::{
 use crate::{Batch, Member, Payload, StateMachine, Types};
 
 impl StateMachine {
-    /// The index of the last entry that this store has of the group, as rows or in its log, with its term first.
-    pub fn last_entry(&self) -> Option<(u64, u64)> {
-        let last = self.mark.applied.max(self.log.last()).filter(|_| !self.mark.is_hollow);
-        last.map(|log_id| (log_id.leader_id.term, log_id.index))
+    /// The last entry that this store has of the group, as rows or in its log.
+    pub fn last_entry(&self) -> Option<LogIdOf<Types>> {
+        self.mark.applied.max(self.log.last()).filter(|_| !self.mark.is_hollow)
+    }
+
+    /// An entry that is known to be committed, with or without its rows.
+    pub fn committed(&self) -> Option<LogIdOf<Types>> {
+        self.mark.applied
     }
 
     /// Writes rows that no entry of this log wrote. They may belong to any group.

@@ -38,6 +38,7 @@ macro_rules! golden {
 }
 
 golden! {
+    audit_records: crate::base::audit::AuditRecord = "audit-record-1.bin";
     subjects_set_apart: Apart = "apart-1.bin";
     orders_of_operators: Order = "order-1.bin";
     schedules: ScheduleState = "schedule-1.bin";

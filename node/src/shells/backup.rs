@@ -30,6 +30,7 @@ use futures::{
     future::{join_all, try_join_all},
     stream::{self, BoxStream},
 };
+use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
 use tokio::{
     runtime::Handle,
@@ -71,6 +72,7 @@ pub struct Backups {
     pins: Pins,
     one_at_a_time: Arc<tokio::sync::Mutex<()>>,
     status: Mutex<BackupStatus>,
+    newest: Gauge,
 }
 
 /// The scheduled backups, as one node sees them.
@@ -86,6 +88,12 @@ pub struct BackupStatus {
 }
 
 impl Backups {
+    fn set_newest(&self, header: Option<&Header>) {
+        let seconds = header.map(|header| header.time.proto().seconds);
+        self.status().newest = seconds;
+        self.newest.set(seconds.unwrap_or_default());
+    }
+
     pub fn status(&self) -> std::sync::MutexGuard<'_, BackupStatus> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }

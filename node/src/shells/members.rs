@@ -14,7 +14,9 @@ use everlog_engine::{
     cluster::{
         Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Reply, Request, ShardPlacement,
     },
+    subject::entry::Entry,
 };
+use everlog_raft_store::Payload;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -300,8 +302,12 @@ async fn change_groups(router: &Router) -> Result<(), Reject> {
     // An old list could bring back a node that has left.
     cluster::refresh(router).await?;
     let unfit = router.cluster().borrow().members.keys().copied().filter(|node| !is_fit(node)).collect();
-    let changes =
-        steps(router, unfit).into_iter().map(|(group, step)| group.change_members(step, router.peers()));
+    let changes = steps(router, unfit).into_iter().map(|(group, step)| async move {
+        group.change_members(step, router.peers()).await?;
+        // A former member gives up its rows only for a later entry than it knows, and the shard may be idle.
+        drop(group.propose(group.leadership().borrow().term, Payload::new(Entry::default().encode())));
+        Ok(())
+    });
     futures::future::join_all(changes)
         .await
         .into_iter()

@@ -120,7 +120,7 @@ async fn start_a_copy(cluster: &mut Cluster, of: usize) -> Result<()> {
     whole(cluster).await?;
     cluster.node(copy).start()?;
     let log = cluster.node(copy).log_file();
-    until("the copy is refused", async || Ok(fs::read_to_string(&log)?.contains(" ERROR "))).await?;
+    until("the copy is refused", async || Ok(fs::read_to_string(&log)?.contains("another process"))).await?;
     cluster.node(copy).kill();
     whole(cluster).await
 }

@@ -14,8 +14,8 @@ use everlog_cluster_tests::{
 const WORKFLOWS: u64 = 12;
 const PATIENCE: Duration = Duration::from_secs(60);
 const ALERTS: &str = include_str!("../../../docs/alerts.yml");
-/// It appears with the first fault.
-const ABSENT: &str = "service_errors";
+/// A figure that appears with the first fault, and a label.
+const ABSENT: [&str; 2] = ["service_errors", "service_name"];
 
 async fn wait_total(cluster: &Cluster, figure: &str, label: &str, expected: u64) -> Result<()> {
     let began = Instant::now();
@@ -61,7 +61,7 @@ async fn figures_count_everything_once() -> Result<()> {
     let expressions = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("expr:"));
     let words =
         expressions.flat_map(|line| line.split(|letter: char| !letter.is_alphabetic() && letter != '_'));
-    for name in words.filter(|word| word.contains('_') && *word != ABSENT) {
+    for name in words.filter(|word| word.contains('_') && !ABSENT.contains(word)) {
         ensure!(
             served.contains(&format!("# TYPE {name} ")),
             "an alert asks for {name}, which no node serves"

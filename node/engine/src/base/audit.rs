@@ -124,3 +124,18 @@ impl Envelope {
 pub fn row_key(slot: u16, at: Time) -> Vec<u8> {
     rows::time_key(slot, Kind::Audit, at)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_envelope_is_read_as_it_was() {
+        let act = Act { operation: "Signal".into(), subject: "workflow w".into(), ..Act::default() };
+        let envelope = Envelope { at: Time(7), acts: vec![act], expired: vec![(64, Time(3))] };
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/envelope-1.bin");
+        let stored = crate::testing::golden_file(path, || envelope.around(b"entry"));
+        assert_eq!(stored, envelope.around(b"entry"));
+        assert_eq!(Envelope::open(&stored).unwrap(), (envelope, &b"entry"[..]));
+    }
+}

@@ -128,7 +128,14 @@ async fn a_refusal_has_its_code_and_its_details() {
 async fn a_method_that_is_not_served_is_said_to_be_unknown() {
     let shared = Fake::default().serve().shared;
     let path = "/temporal.api.workflowservice.v1.WorkflowService/Nothing";
-    let asked = service::ask(shared, path, &HeaderMap::new(), Vec::new().into()).await;
+    let asked = service::ask(
+        shared,
+        crate::api::auth::Caller::Trusted(None),
+        path,
+        &HeaderMap::new(),
+        Vec::new().into(),
+    )
+    .await;
     let refusal = answer::refusal(&asked.expect_err("there is no such method"), Style::PLAIN);
     assert_eq!(refusal.status(), StatusCode::NOT_IMPLEMENTED);
 }

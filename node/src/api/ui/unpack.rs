@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, path::Path, process::Stdio, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use reqwest::{Client, Url};
+use tokio::process::Command;
 
 use super::assets::{INDEX, UNKNOWN_TYPE, content_type};
 
@@ -30,20 +31,25 @@ pub async fn unpack(folder: std::path::PathBuf) {
 async fn fill(folder: &Path) -> Result<()> {
     let free = || std::net::TcpListener::bind("127.0.0.1:0")?.local_addr().map(|it| it.port().to_string());
     let (port, ui_port) = (free()?, free()?);
-    let mut command = tokio::process::Command::new("temporal");
-    command.args(["server", "start-dev", "--ip", "127.0.0.1", "--port", &port, "--ui-port", &ui_port]);
-    let started =
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn();
-    let mut server =
-        started.context("install the `temporal` program and start the node again, or set `ui.assets`")?;
+    let found = Command::new("temporal").arg("--version").output().await;
+    found.context("install the `temporal` program and start the node again, or set `ui.assets`")?;
+    // The end of its input ends the server, however this process ends.
+    let script = format!(
+        "temporal server start-dev --ip 127.0.0.1 --port {port} --ui-port {ui_port} & read _; kill -9 $!"
+    );
+    let _server = Command::new("sh")
+        .args(["-c", &script])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
     crate::base::tls::prepare();
     let client = Client::builder().no_proxy().tls_certs_only([]).build()?;
     let root: Url = format!("http://127.0.0.1:{ui_port}/").parse()?;
     while client.get(root.clone()).send().await.is_err() {
-        ensure!(server.try_wait()?.is_none(), "`temporal server start-dev` has ended");
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    let fresh = tempfile::tempdir_in(folder.parent().unwrap_or(folder))?;
+    let fresh = folder.with_extension("partial");
     let (mut waiting, mut seen) =
         (Vec::from_iter(KNOWN.iter().flat_map(|name| root.join(name))), BTreeSet::new());
     while let Some(url) = waiting.pop() {
@@ -55,7 +61,7 @@ async fn fill(folder: &Path) -> Result<()> {
         let is_page =
             answer.headers().get("content-type").is_some_and(|it| it.as_bytes().starts_with(b"text/html"));
         if answer.status().is_success() && is_page == (name == INDEX) {
-            let (bytes, path) = (answer.bytes().await?, fresh.path().join(name));
+            let (bytes, path) = (answer.bytes().await?, fresh.join(name));
             tokio::fs::create_dir_all(path.parent().unwrap_or(&path)).await?;
             tokio::fs::write(path, &bytes).await?;
             for named in names(str::from_utf8(&bytes).unwrap_or_default()) {
@@ -63,8 +69,8 @@ async fn fill(folder: &Path) -> Result<()> {
             }
         }
     }
-    ensure!(fresh.path().join(INDEX).exists(), "the `temporal` program has no Web UI");
-    Ok(tokio::fs::rename(fresh.path(), folder).await?)
+    ensure!(fresh.join(INDEX).exists(), "the `temporal` program has no Web UI");
+    Ok(tokio::fs::rename(fresh, folder).await?)
 }
 
 /// All that looks like the path of a file in a script, a style or a page.

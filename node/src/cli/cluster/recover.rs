@@ -17,6 +17,9 @@ pub(super) struct Options {
     /// A copy of the data folder of another survivor, for the shards that this node lacks or has less of. It is used up.
     #[arg(long, value_name = "FOLDER")]
     with: Vec<std::path::PathBuf>,
+    /// Also take a copy of a shard that is known to be out of date, since the shard has moved away.
+    #[arg(long)]
+    accept_stale: bool,
     /// Do it. Without this flag the command only says what it would do.
     #[arg(long)]
     confirm: bool,
@@ -60,7 +63,7 @@ pub(super) async fn run(options: Options) -> Result<()> {
         say!("- This node may lack much more: {why}.");
     }
     ensure!(options.confirm, "nothing was changed; keep a copy of the folder, and repeat with --confirm");
-    restore::recover(&config, &folder, &survivors).await?;
+    restore::recover(&config, &folder, &survivors, options.accept_stale).await?;
     say!(
         "Done. Start this node as before, and the others with empty folders and `--join {}`.",
         config.me().peer

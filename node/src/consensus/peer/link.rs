@@ -116,6 +116,7 @@ impl Link {
                 state: publish,
                 control: control.map(|line| line.state.clone()),
                 start: None,
+                is_refused: false,
             };
             // The task ends when the last handle is dropped.
             tokio::spawn(task.run());
@@ -211,6 +212,8 @@ struct Task {
     control: Option<watch::Receiver<State>>,
     /// The start of the node that the stream was opened to, as soon as it is known.
     start: Option<u64>,
+    /// The node answers, and will not speak to this one.
+    is_refused: bool,
 }
 
 /// Why a session ended.
@@ -247,7 +250,13 @@ impl Task {
                 State::Up(_) => (Instant::now(), true),
                 State::Down { since, why: before } => (*since, *before != why),
             };
-            if news && self.control.is_none() {
+            if news && self.control.is_none() && self.is_refused {
+                tracing::warn!(
+                    node = self.node,
+                    why,
+                    "a peer refuses this node; check the folders and the addresses"
+                );
+            } else if news && self.control.is_none() {
                 tracing::info!(node = self.node, why, "peer not connected");
             }
             self.set(State::Down { since, why: why.clone() });
@@ -288,6 +297,7 @@ impl Task {
         loop {
             tokio::select! {
                 opened = &mut open => {
+                    self.is_refused = opened.as_ref().is_err_and(|it| it.code() == tonic::Code::FailedPrecondition);
                     let answers = opened.map_err(|status| status.message().to_owned())?.into_inner();
                     return Ok(Some((frames, answers)));
                 }

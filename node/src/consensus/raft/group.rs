@@ -1,7 +1,7 @@
 //! A handle to one group.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -61,7 +61,7 @@ struct Inner {
     heard: watch::Sender<Option<Leadership>>,
     handover: watch::Sender<Handover>,
     one_handover: tokio::sync::Mutex<()>,
-    rows_lock: tokio::sync::RwLock<()>,
+    rows_lock: tokio::sync::RwLock<AtomicU64>,
     noticed: Mutex<Option<Instant>>,
     proposals: Counter,
     failed: Counter,
@@ -505,8 +505,9 @@ impl Group {
         *self.inner.noticed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// Shared by all that bring entries or rows, and held alone to give the rows up.
-    pub(super) fn rows_lock(&self) -> &tokio::sync::RwLock<()> {
+    /// Shared by all that bring entries or rows, and held alone to give the rows up. It has the greatest commit
+    /// index that came with entries.
+    pub(super) fn rows_lock(&self) -> &tokio::sync::RwLock<AtomicU64> {
         &self.inner.rows_lock
     }
 

@@ -57,13 +57,15 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
     let malformed = |error: wire::Error| error.to_string();
     let stopped = |error: &dyn std::fmt::Display| format!("the group has stopped: {error}");
     match body {
-        Body::Append(_) | Body::Notice(_) if trust == Trust::None => Err(RECOVERING.to_owned()),
+        // An observer acknowledges nothing, and needs its notices to learn whom it has to ask.
+        Body::Notice(_) if trust == Trust::None && !group.is_observer() => Err(RECOVERING.to_owned()),
+        Body::Append(_) if trust == Trust::None => Err(RECOVERING.to_owned()),
         Body::Transfer(_) if trust != Trust::Full => Err(RECOVERING.to_owned()),
         Body::Append(append) => {
             let request = wire::append_back(append).map_err(malformed)?;
             observer::append(group, request).await.map(wire::append_reply)
         }
-        Body::Notice(notice) => observer::hear(from, group, notice).await,
+        Body::Notice(notice) => observer::hear(group, notice).await,
         Body::Vote(vote) => {
             let pre_vote = vote.pre_vote;
             let request = wire::vote_request_back(vote).map_err(malformed)?;

@@ -6,26 +6,26 @@
 //!
 //! An observer that becomes a member again says of all entries that they do not fit, until it is sent a whole snapshot.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
-use everlog_proto::cluster::{SnapshotHeader, raft_message::Body};
+use everlog_proto::cluster::{Notice, raft_message::Body};
 use everlog_raft_store::SnapshotData;
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 
 use super::{C, Group, Groups, recovery::Trust, wire};
 use crate::consensus::peer::{Lane, Peers};
 
 const NOTICE_EVERY: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A leader that has not heard its quorum for so long sends no notices, so that its observers are not ready.
+/// A leader that has not heard its quorum for so long says so, and its observers are not ready.
 const QUORUM_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Sends the notices of all groups, for ever.
+/// Sends the notices for ever. Group 0 has no observers.
 pub async fn inform_observers(groups: &Groups, peers: &Peers) {
-    join_all(groups.iter().map(|group| inform(group, groups, peers))).await;
+    join_all(groups.iter().skip(1).map(|group| inform(group, groups, peers))).await;
 }
 
 /// Followers send them too: an observer may not hear the leader, and reach it through them.
@@ -52,12 +52,13 @@ async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
         }
         let members = group.membership();
         let observers: Vec<u64> = groups.members().into_keys().filter(|node| !members.has(*node)).collect();
-        let has_lost_quorum = members.voters.len() > 1 && group.quorum_age() > Some(QUORUM_AGE_MAX);
-        if observers.is_empty() || has_lost_quorum || !members.voters.contains(&peers.identity().node_id) {
+        if observers.is_empty() || !members.voters.contains(&peers.identity().node_id) {
             continue;
         }
         let position = groups.store().position(group.id());
-        let Ok(notice) = wire::snapshot_header(&group.vote(), &position) else { continue };
+        let has_quorum =
+            members.voters.len() == 1 || group.quorum_age().is_some_and(|age| age <= QUORUM_AGE_MAX);
+        let notice = Notice { header: wire::snapshot_header(&group.vote(), &position).ok(), has_quorum };
         for link in observers.into_iter().flat_map(|node| peers.link(node)) {
             answers.push(link.request(
                 Lane::Control,
@@ -70,19 +71,19 @@ async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
 }
 
 /// Takes a notice. It may be old: then this node may be a member again.
-pub(super) async fn hear(from: u64, group: &Group, notice: SnapshotHeader) -> Result<Body, String> {
-    let (vote, position) = wire::snapshot_header_back(Some(notice)).map_err(|error| error.to_string())?;
+pub(super) async fn hear(group: &Group, notice: Notice) -> Result<Body, String> {
+    let (vote, position) = wire::snapshot_header_back(notice.header).map_err(|error| error.to_string())?;
     let is_of_leader =
         vote.committed && position.last_log_id.is_some_and(|last| last.leader_id <= vote.leader_id);
     if !is_of_leader || wire::vote_node(&vote) == group.me() || !excludes_me(group, &position) {
         return Err("the notice is out of date".to_owned());
     }
     if vote != group.vote()
-        && let refusal @ AppendEntriesResponse::HigherVote(_) = heartbeat(group, vote).await?
+        && let refusal @ AppendEntriesResponse::HigherVote(_) = heartbeat(group, vote, None).await?
     {
         return Ok(wire::append_reply(refusal));
     }
-    if from == wire::vote_node(&vote) {
+    if notice.has_quorum {
         group.noticed();
     }
     let are_new = position.last_membership.log_id()
@@ -99,10 +100,12 @@ fn excludes_me(group: &Group, position: &SnapshotMetaOf<C>) -> bool {
         && *group.raft().metrics().borrow_watched().membership_config.log_id() <= position.last_log_id
 }
 
-/// Gives up the rows. The library refuses that if it knows a later entry to be committed.
+/// Gives up the rows, unless a leader has sent entries since that position: then this node is being filled.
 async fn release(group: Group, vote: VoteOf<C>, meta: SnapshotMetaOf<C>) {
-    let Ok(_no_entries_meanwhile) = group.rows_lock().try_write() else { return };
-    if excludes_me(&group, &meta) {
+    let Ok(mut told_committed) = group.rows_lock().try_write() else { return };
+    let is_later = meta.last_log_id.is_some_and(|last| last.index > *told_committed.get_mut());
+    // The heartbeat cuts off a tail that does not fit. The snapshot would cut deeper than the library allows itself.
+    if is_later && excludes_me(&group, &meta) && heartbeat(&group, vote, meta.last_log_id).await.is_ok() {
         let snapshot = SnapshotOf::<C, SnapshotData> { meta, snapshot: SnapshotData::hollow() };
         // It fails only if the group has stopped, which ends the node.
         let _ = group.raft().install_full_snapshot(vote, snapshot).await;
@@ -114,12 +117,13 @@ pub(super) async fn append(
     group: &Group,
     request: AppendEntriesRequest<C>,
 ) -> Result<AppendEntriesResponse<C>, String> {
-    let _rows_stay = group.rows_lock().try_read().map_err(|_| "the rows are being given up")?;
+    let told_committed = group.rows_lock().try_read().map_err(|_| "the rows are being given up")?;
     if !group.is_observer() {
+        told_committed.fetch_max(request.leader_commit.map_or(0, |it| it.index), Ordering::Relaxed);
         return group.raft().append_entries(request).await.map_err(|error| error.to_string());
     }
     group.noticed();
-    match heartbeat(group, request.vote).await? {
+    match heartbeat(group, request.vote, None).await? {
         AppendEntriesResponse::Success if request.prev_log_id.is_some() => {
             Ok(AppendEntriesResponse::Conflict)
         }
@@ -130,7 +134,11 @@ pub(super) async fn append(
     }
 }
 
-async fn heartbeat(group: &Group, vote: VoteOf<C>) -> Result<AppendEntriesResponse<C>, String> {
-    let request = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+async fn heartbeat(
+    group: &Group,
+    vote: VoteOf<C>,
+    prev_log_id: Option<LogIdOf<C>>,
+) -> Result<AppendEntriesResponse<C>, String> {
+    let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
     group.raft().append_entries(request).await.map_err(|error| error.to_string())
 }

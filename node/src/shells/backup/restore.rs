@@ -56,17 +56,21 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<S
 }
 
 /// Goes on in `folder` with the latest state of each shard that it or one of the `others` has. Those are used up.
-pub async fn recover(config: &Config, folder: &Folder, others: &[Folder]) -> Result<()> {
+pub async fn recover(config: &Config, folder: &Folder, others: &[Folder], may_be_stale: bool) -> Result<()> {
     let (mut mine, mut theirs) = (Opened::new(config, folder).await?, Vec::new());
     for other in others {
         theirs.push(Opened::new(config, other).await?);
     }
-    let is_lacking =
-        |shard: &usize| theirs.iter().chain([&mine]).all(|it| it.groups[*shard].last_entry().is_none());
+    let is_lacking = |shard: &usize| {
+        let copies = || theirs.iter().chain([&mine]).map(|it| &it.groups[*shard]);
+        let latest = copies().filter_map(|it| it.last_entry()).max();
+        latest.is_none() || (!may_be_stale && copies().any(|it| it.committed() > latest))
+    };
     let lacking: Vec<usize> = (0..mine.groups.len()).filter(is_lacking).collect();
     ensure!(
         lacking.is_empty(),
-        "nothing was changed: shards {lacking:?} are on other nodes. Add their folders with --with, or restore a backup"
+        "nothing was changed: shards {lacking:?} are on other nodes. Add their folders with --with, or restore a \
+         backup. --accept-stale takes copies from before they moved, if there are any"
     );
     others.iter().chain([folder]).try_for_each(Folder::begin_refounding)?;
     for (shard, group) in mine.groups.iter_mut().enumerate() {

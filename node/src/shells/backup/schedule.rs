@@ -20,8 +20,11 @@ const RETRY_AFTER: Duration = Duration::from_secs(300);
 /// Makes the configured backups for ever.
 pub async fn keep_making(router: Router, config: config::Backup, mut target: Target) {
     let (metrics, every_seconds) = (router.metrics(), config.every_seconds);
-    let last =
-        metrics.add("backup_last_success_timestamp_seconds", "Time of the newest backup", <Gauge>::default());
+    metrics.add(
+        "backup_last_success_timestamp_seconds",
+        "Time of the newest backup",
+        router.backups().newest.clone(),
+    );
     let failures =
         metrics.add("everlog_backups_failed", "Scheduled backups that failed", <Counter>::default());
     metrics
@@ -42,7 +45,7 @@ pub async fn keep_making(router: Router, config: config::Backup, mut target: Tar
         };
         pause = if made.is_ok() { LOOK_EVERY } else { RETRY_AFTER };
         let mut status = router.backups().status();
-        last.set(status.newest.unwrap_or_default());
+
         status.error = made.err().map(|error| format!("{error:#}"));
         if let Some(error) = &status.error {
             failures.inc();
@@ -64,7 +67,7 @@ fn make(router: &Router, config: &config::Backup, target: &mut Target, is_wanted
     // A backup from the future, made under a wrong clock, must neither put off nor push out the others.
     ours.retain(|header| header.time <= now + Duration::from_secs(1));
     let newest = ours.iter().rev().find_map(|it| Some((it, target.chain(&it.name()).ok()?.len())));
-    router.backups().status().newest = newest.map(|(header, _)| header.time.proto().seconds);
+    router.backups().set_newest(newest.map(|(header, _)| header));
     let is_due = newest.is_none_or(|(header, _)| now.since(header.time).as_secs() >= config.every_seconds);
     if !(is_wanted || (is_due && router.leads(CLUSTER_SHARD))) {
         return Ok(());
@@ -75,7 +78,8 @@ fn make(router: &Router, config: &config::Backup, target: &mut Target, is_wanted
     let (cut, _turn) = Handle::current().block_on(Cut::make(router, base))?;
     let header = target.save(|file| Ok(cut.write(file)?))?.header;
     tracing::info!(name = header.name(), base = header.base, "a backup was made");
-    router.backups().status().newest = Some(header.time.proto().seconds);
+    router.backups().set_newest(Some(&header));
+    router.backups().status().error = None;
     let ours = target.of_cluster(&header.cluster_id)?.into_iter().filter(|it| it.time <= header.time);
     expire(target, &ours.collect::<Vec<_>>(), config.keep)
 }
