@@ -27,11 +27,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has lost data, and has no vote until it is filled. Stop no other node."
       - alert: EverlogNodeOutOfService
-        expr: everlog_check_failing{check="member"} == 1
+        expr: everlog_check_failing{check=~"member|joined"} == 1
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is still joining, leaving or drained. See `everlog cluster members`."
+      - alert: EverlogVersionsMixed
+        expr: count(count by (version) (everlog_build_info)) > 1
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: "Finish the upgrade, or go back. `everlog cluster status` names each node's version."
       - alert: EverlogReplicaBehind
         expr: max by (peer) (raft_peer_lag) > 10000
         for: 10m
@@ -83,7 +89,7 @@ groups:
         annotations:
           summary: "The log of the leader of shard 0 says why no backup is made."
       - alert: EverlogCallsFailing
-        expr: sum(rate(service_errors[5m])) / sum(rate(service_requests[5m])) > 0.05
+        expr: sum(rate(service_errors[5m])) / sum(rate(service_requests{service_name="frontend"}[5m])) > 0.05
         for: 5m
         labels: { severity: critical }
         annotations:

@@ -19,9 +19,8 @@ from harness import environment  # noqa: E402
 
 def main():
     requirements = [HERE / "requirements.txt"]
-    if "ui" in sys.argv[1:]:
-        # Whoever does not look through the Web UI needs no browser, nor what drives one.
-        requirements.append(HERE / "requirements-ui.txt")
+    # Only those who ask for these parts need their packages.
+    requirements += [HERE / f"requirements-{part}.txt" for part in ("ui", "operations") if part in sys.argv]
     python = environment.ensure(*requirements)
     env = dict(os.environ, PYTHONPATH=str(HERE), PYTHONDONTWRITEBYTECODE="1")
     os.execve(python, [python, "-m", "harness.main", *sys.argv[1:]], env)

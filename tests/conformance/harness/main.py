@@ -8,22 +8,17 @@ import pathlib
 import signal
 import sys
 
-from harness import cargo, environment, servers
+from harness import cargo, servers
 from harness.report import Report, known_differences
 
 PARTS = ("differential", "sdk", "cli", "replay", "examples")
-# Only if they are asked for: they need a browser.
-MORE_PARTS = ("ui",)
-
-
-REQUIREMENTS = pathlib.Path(__file__).resolve().parents[1] / "requirements.txt"
+# Only if they are asked for: they need a browser, or Prometheus.
+MORE_PARTS = ("ui", "operations")
 
 
 def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     options = parse(sys.argv[1:])
-    if options.ui_assets:
-        return fetch_ui(options.ui_assets)
     # Two real servers have no differences, known or not.
     report = Report(known={} if options.against_itself else known_differences())
     if {"sdk", "replay"} & set(options.parts):
@@ -31,8 +26,9 @@ def main() -> int:
 
         runner.prepare()
     with contextlib.ExitStack() as stack:
-        subject = stack.enter_context(subject_server(options))
-        judge = None
+        subject = judge = None
+        if set(options.parts) != {"operations"}:
+            subject = stack.enter_context(subject_server(options))
         if any(part in options.parts for part in ("differential", "cli", "examples")):
             judge = stack.enter_context(judge_server(options))
         for part in options.parts:
@@ -47,7 +43,8 @@ def parse(arguments):
         "against the server under test and, where answers are compared, the real Temporal "
         "development server (the judge).",
     )
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} or all (default); ui")
+    parts = f"{', '.join(PARTS)} or all (default); {', '.join(MORE_PARTS)}"
+    parser.add_argument("parts", nargs="*", metavar="PART", help=parts)
     under_test = parser.add_mutually_exclusive_group()
     under_test.add_argument(
         "--server", metavar="HOST:PORT[,HOST:PORT..]", help="the server under test, already running"
@@ -65,7 +62,6 @@ def parse(arguments):
     parser.add_argument(
         "--timeout-scale", type=float, default=1.0, help="multiplies deadlines on slow machines"
     )
-    parser.add_argument("--ui-assets", metavar="FOLDER", help="fetch the files of the Web UI, and do no more")
     parser.add_argument("--shots", metavar="FOLDER", help="where the part ui leaves pictures of its pages")
     parser.add_argument("--show", action="store_true", help="print the judge's transcript of every script")
     parser.add_argument("--common", action="store_true", help="at the end, list the differences by frequency")
@@ -88,29 +84,10 @@ def subject_server(options):
         return servers.running("subject", options.server.split(","))
     if options.against_itself:
         return servers.real("subject", with_ui="ui" in options.parts)
-    ui = ui_assets() if "ui" in options.parts else None
     binary = pathlib.Path(options.everlog or cargo.built_server()).resolve()
     # For programs that start a server of their own.
     os.environ["EVERLOG"] = str(binary)
-    return servers.everlog(binary, options.nodes, ui=ui)
-
-
-def ui_assets() -> pathlib.Path:
-    """The files of the Web UI, fetched once and kept in the user's cache."""
-    folder = environment.cache_dir() / f"ui-{environment.digest(REQUIREMENTS)}"
-    if not folder.exists():
-        fetch_ui(folder)
-    return folder
-
-
-def fetch_ui(folder) -> int:
-    from ui import assets
-
-    with servers.real("judge", with_ui=True) as judge:
-        count = assets.fetch(judge.ui, folder)
-    print(f"{count} files of the Web UI are in {folder}")
-    print("1 passed, 0 failed")
-    return 0
+    return servers.everlog(binary, options.nodes, with_ui="ui" in options.parts)
 
 
 def judge_server(options):

@@ -73,6 +73,8 @@ class Server:
             self.folder = tempfile.mkdtemp(prefix=f"conformance-{self.name}-")
             self.log = pathlib.Path(self.folder) / "output.log"
             command = [part.replace("{folder}", self.folder) for part in self.command]
+            # Ours unpacks the Web UI from the pinned `temporal` program.
+            path = os.path.dirname(temporal_cli()) + os.pathsep + os.environ["PATH"]
             with self.log.open("wb") as out:
                 self.process = subprocess.Popen(
                     command,
@@ -80,6 +82,7 @@ class Server:
                     stderr=subprocess.STDOUT,
                     stdin=subprocess.DEVNULL,
                     cwd=self.folder,
+                    env=dict(os.environ, PATH=path),
                     preexec_fn=die_with_parent,
                 )
         try:
@@ -139,7 +142,7 @@ def real(name, with_ui=False, switched_on=SWITCHED_ON):
     return server
 
 
-def everlog(binary, nodes, extra=(), ui=None, switched_on=SWITCHED_ON):
+def everlog(binary, nodes, extra=(), with_ui=False, switched_on=SWITCHED_ON):
     """Our server, one node or several, its data in a folder that is removed afterwards."""
     port, http = free_ports(nodes), free_ports(nodes)
     command = [str(pathlib.Path(binary).resolve()), "dev", "--port", str(port), "--http-port", str(http)]
@@ -149,8 +152,8 @@ def everlog(binary, nodes, extra=(), ui=None, switched_on=SWITCHED_ON):
     if nodes > 1:
         command += ["--nodes", str(nodes)]
     ui_port = free_ports(nodes)
-    if ui:
-        command += ["--ui-port", str(ui_port), "--ui-assets", str(ui)]
+    if with_ui:
+        command += ["--ui-port", str(ui_port)]
     addresses = [f"127.0.0.1:{port + i}" for i in range(nodes)]
     over_http = [f"127.0.0.1:{http + i}" for i in range(nodes)]
     server = Server("everlog", addresses, [*command, *extra], over_http, f"127.0.0.1:{ui_port}")

@@ -4,6 +4,7 @@ A look opens pages, waits for what a person would see, and clicks. It fails when
 when the page asked the API for something and was refused, unless the look expects that.
 """
 
+import contextlib
 import dataclasses
 import re
 
@@ -42,6 +43,8 @@ class Case:
         self.queue = queue
         self.id = f"{look.name.partition('/')[2]}-{nonce}"
         self.complaints = []
+        # Closed after the page.
+        self.stack = contextlib.ExitStack()
         page.set_default_timeout(SEEN_SECONDS_MAX * 1000)
         page.on("response", self.answered)
         page.on("pageerror", lambda error: self.complaints.append(f"error of the page: {error}"))

@@ -11,6 +11,7 @@ import tempfile
 import time
 
 from harness import wire
+from harness.cluster import until
 from harness.report import Result, selected
 from harness.servers import die_with_parent
 from playwright.sync_api import Error, sync_playwright
@@ -39,6 +40,9 @@ def run(_, subject, options, report):
     queue = f"ui-{nonce}"
     connection = wire.Connection(subject.addresses)
     base = f"http://{subject.ui}"
+    until(lambda: wire.over_http(subject.ui, "GET", "/")[0], 200, "the files of the Web UI")
+    if not (options.server or options.against_itself):
+        from . import console  # noqa: F401  (it starts nodes of its own)
     with contextlib.ExitStack() as stack:
         stack.callback(connection.close)
         stack.enter_context(worker(subject.addresses[-1], queue))
@@ -66,6 +70,7 @@ def see(look, context, base, connection, queue, nonce, options) -> Result:
         folder.mkdir(parents=True, exist_ok=True)
         page.screenshot(path=folder / f"{look.name.partition('/')[2]}.png")
     page.close()
+    case.stack.close()
     return Result(look.name, time.monotonic() - begun, "\n".join(case.complaints))
 
 

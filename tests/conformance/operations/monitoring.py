@@ -1,0 +1,160 @@
+"""A real Prometheus watches three nodes. A failure raises just its alerts, and they end when it is mended."""
+
+import contextlib
+import json
+import pathlib
+import re
+import shutil
+import urllib.parse
+
+from harness import wire
+from harness.cluster import free_address, until
+
+from . import ALERTS, ROOT, case
+
+DISK_BYTES = 200 << 20
+
+
+class Prometheus:
+    """Forms the cluster, and waits until it is seen to be healthy."""
+
+    def __init__(self, t, *settings):
+        # An alert that always fires shows that the rules have seen all nodes.
+        rules = re.sub(r"for: \w+", "for: 2s", ALERTS.read_text())
+        rules += "      - { alert: Watching, expr: count(up) == 3, for: 4s }\n"
+        # The disk of this machine may be as full as it likes.
+        if t.nodes[0].data.is_relative_to(t.folder):
+            rules = rules.replace("expr: disk_free_bytes", "expr: 1 + disk_free_bytes")
+        targets = [node.metrics for node in t.form(*settings)]
+        config = {
+            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+            "rule_files": ["rules.yml"],
+            "scrape_configs": [{"job_name": "everlog", "static_configs": [{"targets": targets}]}],
+        }
+        (t.folder / "rules.yml").write_text(rules)
+        (t.folder / "prometheus.yml").write_text(json.dumps(config))
+        self.address = free_address()
+        options = ("--config.file=prometheus.yml", "--storage.tsdb.path=figures")
+        t.spawn("prometheus", "prometheus", *options, f"--web.listen-address={self.address}")
+        until(lambda: wire.over_http(self.address, "GET", "/-/ready")[0], 200, "Prometheus")
+        self.until_alerts()
+
+    def query(self, text):
+        path = f"/api/v1/query?query={urllib.parse.quote(text)}"
+        status, _, body = wire.over_http(self.address, "GET", path)
+        assert status == 200, f"{text}: {body}"
+        return [it["metric"] for it in json.loads(body)["data"]["result"]]
+
+    def until_alerts(self, *names):
+        """Waits until these fire, and no other one does or is about to."""
+        expected = {(name, "firing") for name in ("Watching", *(f"Everlog{it}" for it in names))}
+
+        def alerts():
+            return {(it["alertname"], it["alertstate"]) for it in self.query("ALERTS")}
+
+        until(alerts, expected, "alerts")
+
+
+@case
+def nodes_die(t):
+    watch, (_, two, three) = Prometheus(t), t.nodes
+    three.kill()
+    watch.until_alerts("NodeDown")
+    two.kill()
+    watch.until_alerts("NodeDown", "ShardWithoutLeader")
+    two.start()
+    three.start()
+    watch.until_alerts()
+
+
+@case
+def a_disk_is_lost_while_a_node_is_down(t):
+    watch, (_, two, three) = Prometheus(t), t.nodes
+    three.kill()
+    two.kill()
+    shutil.rmtree(two.data)
+    two.start()
+    watch.until_alerts("NodeDown", "ShardWithoutLeader", "NodeRecovering", "NodeNotReady", "NodeOutOfService")
+    three.start()
+    watch.until_alerts()
+
+
+@case
+def a_node_is_drained(t):
+    watch = Prometheus(t)
+    t.everlog("cluster", "drain", "2")
+    watch.until_alerts("NodeOutOfService")
+    t.everlog("cluster", "resume", "2")
+    watch.until_alerts()
+
+
+@case
+def a_queue_has_no_workers(t):
+    watch, node = Prometheus(t), t.nodes[0]
+    node.start_workflow("waits")
+    watch.until_alerts("QueueWithoutWorkers")
+    work(node, "orders", "complete")
+    watch.until_alerts()
+
+
+@case
+def a_clock_is_wrong(t):
+    t.run("cc", "-shared", "-fPIC", "-o", "machine.so", ROOT / "tests/cluster/src/cluster/machine.c", "-ldl")
+    t.nodes[0].env = {"LD_PRELOAD": t.folder / "machine.so", "EVERLOG_TEST_MACHINE": t.folder}
+    watch, clock = Prometheus(t), t.folder / "clock"
+    clock.write_text("3600")
+    watch.until_alerts("ClockWrong")
+    clock.unlink()
+    watch.until_alerts()
+
+
+@case
+def disks_fill(t):
+    """All nodes share a small disk in memory, which is mounted where only its holder sees it."""
+    mount = f"mkdir disk && mount -t tmpfs -o size={DISK_BYTES} everlog-test disk && exec sleep infinity"
+    holder = t.spawn("disk", "unshare", "--map-root-user", "--mount", "sh", "-c", mount)
+    disk = pathlib.Path(f"/proc/{holder.pid}/root{t.folder}/disk")
+    until(lambda: shutil.disk_usage(disk).total, DISK_BYTES, "the small disk")
+    for node in t.nodes:
+        node.data = disk / node.name
+    watch, ballast = Prometheus(t), disk / "ballast"
+    for percent_free, alerts in (15, ["DiskFilling"]), (5, ["DiskFilling", "RefusingNewWork"]):
+        with ballast.open("ab") as file:
+            file.write(bytes(shutil.disk_usage(disk).free - DISK_BYTES * percent_free // 100))
+        watch.until_alerts(*alerts)
+    ballast.unlink()
+    watch.until_alerts()
+
+
+@case
+def the_dashboard_has_its_figures(t):
+    """Every query has an answer, with the labels that its legend names."""
+    watch, node = Prometheus(t, "backup.target=backups"), t.nodes[0]
+    panels = json.loads((ROOT / "docs/dashboard.json").read_text())["panels"]
+    targets = [target for panel in panels for target in panel.get("targets", ())]
+    for end in "complete", "fail", "cancel", "continue_as_new":
+        node.start_workflow(end, end)
+        work(node, end, end)
+    node.start_workflow("late", workflow_run_timeout={"seconds": 1})
+    node.start_workflow("unwanted")
+    node.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": "unwanted"})
+    node.start_workflow("waits")
+    with contextlib.suppress(wire.Failure):
+        node.call("DescribeWorkflowExecution", execution={"workflow_id": "none"})
+
+    def is_shown(target):
+        found = watch.query(target["expr"].replace("$job", "everlog").replace("$__rate_interval", "1m"))
+        return found and set(re.findall(r"{{(\w+)}}", target["legendFormat"])) <= set(found[0])
+
+    until(lambda: [it["expr"] for it in targets if not is_shown(it)], [], "answers to all queries")
+
+
+def work(node, queue, end):
+    """Ends the run that waits in a queue."""
+    task = node.call("PollWorkflowTaskQueue", task_queue={"name": queue})
+    attributes = {"failure": {"message": "no"}} if end == "fail" else {}
+    command = {
+        "command_type": f"COMMAND_TYPE_{end.upper()}_WORKFLOW_EXECUTION",
+        f"{end}_workflow_execution_command_attributes": attributes,
+    }
+    node.call("RespondWorkflowTaskCompleted", task_token=task.task_token, commands=[command])
