@@ -35,7 +35,7 @@ use axum::{
 };
 use backend::{Backend, Namespace};
 use checks::dynamic_config::{ApiLimits, DynamicConfig};
-use checks::rate::RateLimits;
+use checks::{quota::Quotas, rate::RateLimits};
 use everlog_engine::base::access::Role;
 use everlog_proto::PUBLIC_DESCRIPTORS;
 use grpc::held::HeldBytes;
@@ -46,6 +46,8 @@ use tonic_reflection::server::Error as ReflectionError;
 use ui::Ui;
 
 const OPERATION_CHARS_MAX: usize = 60;
+/// Of a request to health or reflection, which anybody may send.
+pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;
 
 /// Counts and times the calls. The figures are `service_requests`, `service_latency` and
 /// `service_error_with_type`, by operation.
@@ -69,6 +71,7 @@ pub struct Shared {
     pub dynamic: Arc<DynamicConfig>,
     pub observer: Arc<dyn Observer>,
     pub rates: RateLimits,
+    pub quotas: Quotas,
     pub authenticator: Option<Authenticator>,
     pub held: HeldBytes,
 }
@@ -116,7 +119,17 @@ impl Frontend {
         observer: Arc<dyn Observer>,
     ) -> Frontend {
         let (rates, held) = (RateLimits::default(), HeldBytes::default());
-        Frontend { shared: Arc::new(Shared { backend, dynamic, observer, rates, held, authenticator }) }
+        Frontend {
+            shared: Arc::new(Shared {
+                backend,
+                dynamic,
+                observer,
+                rates,
+                quotas: Quotas::default(),
+                held,
+                authenticator,
+            }),
+        }
     }
 
     /// The services of the public port: the API and reflection. Health is the node's own.
@@ -136,6 +149,7 @@ impl Frontend {
                 $service
                     .accept_compressed(CompressionEncoding::Gzip)
                     .send_compressed(CompressionEncoding::Gzip)
+                    .max_decoding_message_size(OPEN_REQUEST_BYTES_MAX)
             };
         }
         let mut routes = Routes::builder();

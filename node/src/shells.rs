@@ -29,4 +29,5 @@ pub mod router;
 pub mod shard;
 pub mod time_skipping;
 pub mod upgrade;
+pub mod usage;
 pub mod workers;

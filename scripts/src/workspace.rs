@@ -96,6 +96,11 @@ impl Workspace {
         if !self.is_hasty {
             command.arg("--config").arg(self.path(CHECKED));
         }
+        // What Cargo has told this program. Build scripts that watch it (ring's) would run again, and all above them.
+        let is_ours = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+        for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_ours)) {
+            command.env_remove(name);
+        }
         command.args(arguments).current_dir(&self.root);
         command
     }

@@ -121,7 +121,12 @@ pub trait Backend: Send + Sync + 'static {
     -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError>;
 
     /// A worker answers a Nexus request that waits here. False: nobody waits for it.
-    async fn answer_nexus_task(&self, id: u64, answered: NexusAnswered) -> Result<bool, CallError>;
+    async fn answer_nexus_task(
+        &self,
+        namespace_id: &str,
+        id: u64,
+        answered: NexusAnswered,
+    ) -> Result<bool, CallError>;
 
     /// A worker stops: its polls at this queue, whose home is here, are answered empty, and a sticky
     /// queue is given up at once.
@@ -155,6 +160,9 @@ pub trait Backend: Send + Sync + 'static {
         namespace_id: &str,
         query: &str,
     ) -> Result<CountWorkflowExecutionsResponse, CallError>;
+
+    /// The size of a namespace's workflows. It takes long if they are many.
+    async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError>;
 
     /// One page of a namespace's schedules over all shards, newest first.
     async fn list_schedules(

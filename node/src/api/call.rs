@@ -37,6 +37,8 @@ pub struct Call {
     pub deadline: Option<Instant>,
     /// Another node sent it here. It is answered here or nowhere.
     pub forwarded: bool,
+    /// The connection of a client.
+    pub connection: Option<Arc<()>>,
 }
 
 /// A call that was admitted to a namespace.

@@ -2,6 +2,7 @@
 
 pub mod dynamic_config;
 pub(crate) mod nesting;
+pub mod quota;
 pub mod rate;
 pub(crate) mod search_attributes;
 pub(crate) mod url;

@@ -212,7 +212,8 @@ impl Http {
             let text = format!("grpc: received message larger than max ({size} vs. {FORWARDED_BYTES_MAX})");
             return Err(Status::resource_exhausted(text));
         }
-        let bytes = service::ask(self.shared, caller, &route.path, headers, message.into()).await?;
+        let bytes =
+            service::ask(self.shared, caller, self.remote, &route.path, headers, message.into()).await?;
         DynamicMessage::decode(route.output.clone(), bytes)
             .map_err(|error| Status::internal(format!("the answer cannot be read: {error}")))
     }

@@ -191,6 +191,7 @@ impl Fake {
             observer: Arc::new(NoObserver),
             authenticator: None,
             rates: RateLimits::default(),
+            quotas: super::checks::quota::Quotas::default(),
             held: HeldBytes::default(),
         };
         Server { fake, shared: Arc::new(shared), headers: HashMap::new(), node: false }
@@ -388,7 +389,12 @@ impl Backend for Fake {
         pending().await
     }
 
-    async fn answer_nexus_task(&self, _id: u64, _answered: NexusAnswered) -> Result<bool, CallError> {
+    async fn answer_nexus_task(
+        &self,
+        _namespace_id: &str,
+        _id: u64,
+        _answered: NexusAnswered,
+    ) -> Result<bool, CallError> {
         Ok(false)
     }
 
@@ -441,6 +447,10 @@ impl Backend for Fake {
         _query: &str,
     ) -> Result<CountWorkflowExecutionsResponse, CallError> {
         panic!("counting is broken here")
+    }
+
+    async fn stored_bytes(&self, _namespace_id: &str) -> Result<u64, CallError> {
+        Ok(0)
     }
 
     async fn list_activities(

@@ -66,7 +66,7 @@ pub(super) async fn serve(
     // Official clients compress whatever they send.
     let service =
         service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip);
-    let routes = api.add_service(service);
+    let routes = api.add_service(service.max_decoding_message_size(crate::api::OPEN_REQUEST_BYTES_MAX));
     let reporting = tokio::spawn(async move {
         loop {
             let status = if health.ready().0 { ServingStatus::Serving } else { ServingStatus::NotServing };

@@ -46,6 +46,8 @@ use crate::base::tls::{self, Remote, Stream, Tls};
 
 /// How long a connection may take to say what it wants.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the calls on a connection may go on after it was asked to leave. Longer than any poll.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often the rest of half a greeting is looked for.
 const GREETING_LOOK_EVERY: Duration = Duration::from_millis(50);
 /// A header that is longer is read, and bounded, by whoever serves the connection.
@@ -305,7 +307,8 @@ where
             ended = connection.as_mut() => ended,
             () = is_over => {
                 connection.as_mut().graceful_shutdown();
-                connection.await
+                // A caller that does not heed it must not keep its place, or the roles of its certificate.
+                timeout(CLOSING_TIMEOUT, connection).await.unwrap_or(Ok(()))
             }
         };
         if let Err(error) = ended {

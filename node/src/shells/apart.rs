@@ -214,7 +214,8 @@ pub async fn answer(router: &Router, asked: Asked) -> Result<Vec<Shown>, Reject>
             router,
             &format!("{action:?}"),
             format!("{} {} in {}", subject.what, subject.id, subject.namespace),
-        );
+        )
+        .await;
         for order in orders(router, action, &subject).await? {
             carry_out(router, order).await?;
         }

@@ -76,11 +76,13 @@ impl Unrecorded {
 }
 
 /// Records that the present call has asked for something that is no decision of a shard.
-pub fn note(router: &Router, operation: &str, subject: String) {
-    if let Some(attempt) = crate::base::audit::attempt() {
-        router
-            .unrecorded()
-            .add(Act { operation: operation.to_owned(), subject, ..attempt.act }.decided(false, None));
+pub async fn note(router: &Router, operation: &str, subject: String) {
+    let Some(attempt) = crate::base::audit::attempt() else { return };
+    let act = Act { operation: operation.to_owned(), subject, ..attempt.act }.decided(false, None);
+    // An operator must be able to act also while shard 0 cannot write.
+    if Box::pin(messages::send(router, CLUSTER_SHARD, NodeMessage::Record(vec![act.clone()]))).await.is_err()
+    {
+        router.unrecorded().lock().acts.push_back(act);
     }
 }
 

@@ -172,6 +172,10 @@ impl Backend for NodeBackend {
         self.router.unrecorded().add(act);
     }
 
+    async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError> {
+        Ok(super::usage::stored_bytes(&self.router, namespace_id).await?)
+    }
+
     fn is_short_of_room(&self) -> bool {
         self.node.disk_space.is_short()
     }
@@ -266,8 +270,13 @@ impl Backend for NodeBackend {
         }
     }
 
-    async fn answer_nexus_task(&self, id: u64, answered: NexusAnswered) -> Result<bool, CallError> {
-        Ok(self.queues.answer_nexus(id, answered).await)
+    async fn answer_nexus_task(
+        &self,
+        namespace_id: &str,
+        id: u64,
+        answered: NexusAnswered,
+    ) -> Result<bool, CallError> {
+        Ok(self.queues.answer_nexus(namespace_id, id, answered).await)
     }
 
     async fn shutdown_worker(&self, worker: WorkerShutdown) -> Result<(), CallError> {

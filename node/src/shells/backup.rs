@@ -252,7 +252,7 @@ pub async fn stream(
     router: &Router,
     base: &str,
 ) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-    super::audit::note(router, "Backup", String::new());
+    super::audit::note(router, "Backup", String::new()).await;
     let made = Cut::make(router, serde_json::from_str(base).ok().as_ref()).await;
     let (cut, turn) = made.map_err(|error| Status::unavailable(error.to_string()))?;
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);

@@ -136,7 +136,13 @@ pub async fn register(
 
 /// Tells a deployment something, wherever it lives.
 async fn tell(router: &Router, key: DeploymentKey, request: DeploymentRequest) -> Result<(), Reject> {
-    messages::send(router, CLUSTER_SHARD, NodeMessage::Deployment { key, request }).await.map(|_| ())
+    messages::send(
+        router,
+        CLUSTER_SHARD,
+        NodeMessage::Deployment { key, request, attempt: crate::base::audit::attempt() },
+    )
+    .await
+    .map(|_| ())
 }
 
 pub async fn tell_here(

@@ -115,6 +115,7 @@ pub enum NodeMessage {
     Deployment {
         key: DeploymentKey,
         request: DeploymentRequest,
+        attempt: Option<Box<Attempt>>,
     },
     /// The subjects of a shard that are set apart.
     SetApart {
@@ -183,6 +184,11 @@ pub enum NodeMessage {
     },
     /// Acts without an entry of their own, for the leader of shard 0.
     Record(Vec<Act>),
+    /// The size of a namespace's workflows in a shard.
+    StoredBytes {
+        shard: u16,
+        namespace_id: String,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -212,6 +218,7 @@ pub enum NodeReply {
     Overview(console::NodeOverview),
     ApiKeys(Vec<cluster::ApiKey>),
     Audit(Vec<AuditRecord>),
+    StoredBytes(u64),
 }
 
 /// A task on its way to a worker.

@@ -99,6 +99,7 @@ enum Message {
     },
     /// A worker answers the Nexus request of this number.
     AnswerNexus {
+        namespace_id: String,
         id: u64,
         answered: Box<NexusAnswered>,
         /// Whether anybody waited for it.
@@ -215,9 +216,14 @@ impl QueuesHandle {
     }
 
     /// Whether somebody waited for this answer.
-    pub async fn answer_nexus(&self, id: u64, answered: NexusAnswered) -> bool {
+    pub async fn answer_nexus(&self, namespace_id: &str, id: u64, answered: NexusAnswered) -> bool {
         let (reply, answer) = oneshot::channel();
-        let message = Message::AnswerNexus { id, answered: Box::new(answered), reply };
+        let message = Message::AnswerNexus {
+            namespace_id: namespace_id.to_owned(),
+            id,
+            answered: Box::new(answered),
+            reply,
+        };
         self.local.inbox.send(message).await.is_ok() && answer.await.unwrap_or(false)
     }
 
@@ -358,8 +364,8 @@ impl Shell {
                     self.queues.offer(now, &key, task);
                 }
             }
-            Message::AnswerNexus { id, answered, reply } => {
-                let _ = reply.send(self.nexus.answer(id, *answered));
+            Message::AnswerNexus { namespace_id, id, answered, reply } => {
+                let _ = reply.send(self.nexus.is_for(&namespace_id, id) && self.nexus.answer(id, *answered));
             }
             Message::Moved => {
                 let router = self.router.clone();

@@ -43,12 +43,13 @@ impl Act {
     /// The same with the result of its decision.
     pub fn decided(self, has_changed: bool, reject: Option<&Reject>) -> Act {
         let outcome = match (reject, has_changed) {
-            (Some(reject), _) => format!("refused: {}", variant(reject)),
+            (Some(reject), true) => format!("done, refused: {}", variant(reject)),
+            (Some(reject), false) => format!("refused: {}", variant(reject)),
             (None, true) => "done".to_owned(),
             // A repetition, or an update that a worker is still to decide.
             (None, false) => "accepted".to_owned(),
         };
-        Act { outcome, ..self }
+        Act { outcome, ..self }.shortened()
     }
 
     pub fn shortened(mut self) -> Act {

@@ -236,6 +236,13 @@ pub fn executions_start(workflow: &WorkflowKey) -> Vec<u8> {
     key
 }
 
+/// The states of a namespace's runs in a slot lie behind this.
+pub fn executions_of_namespace(slot: u16, namespace_id: &str) -> Vec<u8> {
+    let mut key = kind_start(slot, Kind::Execution);
+    push_text(&mut key, namespace_id);
+    key
+}
+
 /// The histories of all runs of a workflow lie between these.
 pub(crate) fn histories_of(workflow: &WorkflowKey) -> (Vec<u8>, Vec<u8>) {
     let mut from = kind_start(workflow.slot(), Kind::History);

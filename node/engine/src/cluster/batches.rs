@@ -23,8 +23,8 @@ use crate::base::{codec::Proto, reject::Reject, stamp::Stamp, time::Time};
 
 /// Batches of one namespace that are kept; the oldest that have ended give way.
 pub const BATCHES_MAX: usize = 100;
-/// What all batches of the cluster may weigh: every node has all of them in memory.
-pub const BATCHES_BYTES_MAX: usize = 32 << 20;
+/// What the batches of a namespace may weigh: every node has all of them in memory.
+pub const BATCHES_BYTES_MAX: usize = 16 << 20;
 
 /// By namespace id and job id.
 pub type Batches = BTreeMap<(String, String), Arc<Batch>>;
@@ -113,21 +113,24 @@ pub(super) fn start(
     if let Some(known) = cluster.batches.get(&key(namespace_id, &request.job_id)) {
         return Err(already_started(known));
     }
-    let bytes: usize = cluster.batches.values().map(|batch| batch.request.encoded_len()).sum();
-    if bytes + request.encoded_len() > BATCHES_BYTES_MAX {
-        return Err(Reject::Overloaded("the batches of this cluster take too much room".into()));
-    }
     let mut ended: Vec<&Arc<Batch>> = own.iter().copied().filter(|batch| !batch.is_running()).collect();
     ended.sort_by_key(|batch| batch.close_time);
     let too_many = (own.len() + 1).saturating_sub(BATCHES_MAX);
-    let mut facts: Vec<Fact> = ended
-        .iter()
-        .enumerate()
-        .filter(|(place, batch)| {
-            *place < too_many || batch.keep_until.is_some_and(|until| until <= stamp.now)
-        })
-        .map(|(_, batch)| forgotten(batch))
-        .collect();
+    let mut bytes =
+        request.encoded_len() + own.iter().map(|batch| batch.request.encoded_len()).sum::<usize>();
+    let mut facts = Vec::new();
+    for (place, batch) in ended.iter().enumerate() {
+        if place < too_many
+            || bytes > BATCHES_BYTES_MAX
+            || batch.keep_until.is_some_and(|until| until <= stamp.now)
+        {
+            bytes -= batch.request.encoded_len();
+            facts.push(forgotten(batch));
+        }
+    }
+    if bytes > BATCHES_BYTES_MAX {
+        return Err(Reject::Overloaded("the batches of this namespace take too much room".into()));
+    }
     let batch = Batch {
         namespace_id: namespace_id.to_owned(),
         job_id: request.job_id.clone(),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Cluster, Fact, Reply};
 use crate::base::{reject::Reject, stamp::Stamp, time::Time};
 
-/// Queues with settings of their own, in all namespaces.
+/// Queues with settings of their own, in one namespace.
 pub const TASK_QUEUES_SET_MAX: usize = 10_000;
 /// `matching.maxFairnessKeyWeightOverrides`: keys with a weight of their own, in a request and at a queue.
 const WEIGHTS_MAX: usize = 1_000;
@@ -85,7 +85,9 @@ pub(super) fn configure(
     check(request)?;
     let id = (namespace_id.to_owned(), request.task_queue.clone(), request.task_queue_type);
     let before = cluster.task_queues.get(&id);
-    if before.is_none() && cluster.task_queues.len() >= TASK_QUEUES_SET_MAX {
+    if before.is_none()
+        && cluster.task_queues.keys().filter(|id| id.0 == namespace_id).count() >= TASK_QUEUES_SET_MAX
+    {
         return Err(Reject::FailedPrecondition(format!(
             "there are {TASK_QUEUES_SET_MAX} task queues with settings of their own already"
         )));

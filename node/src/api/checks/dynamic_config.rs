@@ -35,6 +35,12 @@ pub struct ApiLimits {
     pub visibility_calls_per_second_max: f64,
     /// `frontend.namespaceCount`: calls of one method that may wait at once.
     pub waiting_calls_max: usize,
+    /// `quota.openWorkflows`. Zero is no limit, as for the next two.
+    pub open_workflows_max: usize,
+    /// `quota.storedBytes`
+    pub stored_bytes_max: usize,
+    /// `quota.connections`, for each node.
+    pub connections_max: usize,
     /// `frontend.visibilityMaxPageSize`
     pub visibility_page_rows_max: usize,
     /// `frontend.historyMaxPageSize`
@@ -77,6 +83,9 @@ impl Default for ApiLimits {
             burst_seconds: 2.0,
             visibility_calls_per_second_max: 0.0,
             waiting_calls_max: 10_000,
+            open_workflows_max: 0,
+            stored_bytes_max: 0,
+            connections_max: 0,
             visibility_page_rows_max: 1000,
             history_page_rows_max: 256,
             links_max: 10,
@@ -279,6 +288,9 @@ settings! {
     "frontend.namespaceBurstRatio" => api.burst_seconds: number,
     "frontend.namespaceRPS.visibility" => api.visibility_calls_per_second_max: number,
     "frontend.namespaceCount" => api.waiting_calls_max: count,
+    "quota.openWorkflows" => api.open_workflows_max: count,
+    "quota.storedBytes" => api.stored_bytes_max: count,
+    "quota.connections" => api.connections_max: count,
     "frontend.visibilityMaxPageSize" => api.visibility_page_rows_max: count,
     "frontend.historyMaxPageSize" => api.history_page_rows_max: count,
     "frontend.maxLinksPerRequest" => api.links_max: count,

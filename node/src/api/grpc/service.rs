@@ -89,18 +89,12 @@ impl Api {
         let arrived = Instant::now();
         let timeout = call::timeout(&head.headers)?;
         let deadline = timeout.map(|timeout| arrived + timeout);
-        let caller = match self.origin {
-            Origin::Client => {
-                Caller::of(
-                    &self.shared,
-                    method.operation,
-                    method.need,
-                    &head.headers,
-                    &Remote::of(&head.extensions),
-                )
-                .await?
+        let remote = (self.origin == Origin::Client).then(|| Remote::of(&head.extensions));
+        let caller = match &remote {
+            Some(remote) => {
+                Caller::of(&self.shared, method.operation, method.need, &head.headers, remote).await?
             }
-            Origin::Node => Caller::forwarded(&head.headers),
+            None => Caller::forwarded(&head.headers),
         };
         let bytes_max = match self.origin {
             Origin::Client => REQUEST_BYTES_MAX,
@@ -111,7 +105,7 @@ impl Api {
         let message = timeout_at(read_until, wire::read(body, encoding, bytes_max, &mut held))
             .await
             .map_err(|_| deadline_exceeded())??;
-        handled(self.shared, method, caller, &head.headers, message, deadline, self.origin).await
+        handled(self.shared, method, caller, &head.headers, message, deadline, remote).await
     }
 }
 
@@ -131,6 +125,7 @@ pub(crate) async fn caller(
 pub(crate) async fn ask(
     shared: Arc<Shared>,
     caller: Caller,
+    remote: Remote,
     path: &str,
     headers: &HeaderMap,
     message: Bytes,
@@ -141,7 +136,7 @@ pub(crate) async fn ask(
         let deadline = call::timeout(headers)?.map(|timeout| arrived + timeout);
         let mut held = shared.held.begin();
         held.add(message.len())?;
-        handled(shared, method, caller, headers, message, deadline, Origin::Client).await
+        handled(shared, method, caller, headers, message, deadline, Some(remote)).await
     })
     .await
 }
@@ -170,7 +165,7 @@ async fn handled(
     headers: &HeaderMap,
     message: Bytes,
     deadline: Option<Instant>,
-    origin: Origin,
+    client: Option<Remote>,
 ) -> Answer {
     nesting::check(method.path, &message)?;
     let call = Call {
@@ -183,7 +178,8 @@ async fn handled(
         caller,
         need: method.need,
         deadline,
-        forwarded: origin == Origin::Node,
+        forwarded: client.is_none(),
+        connection: client.map(|client| client.connection),
     };
     let answer = traces::call(method.path, headers, (method.run)(call));
     match deadline {

@@ -131,6 +131,7 @@ async fn a_method_that_is_not_served_is_said_to_be_unknown() {
     let asked = service::ask(
         shared,
         crate::api::auth::Caller::Trusted(None),
+        crate::base::tls::Remote::default(),
         path,
         &HeaderMap::new(),
         Vec::new().into(),

@@ -97,7 +97,7 @@ async fn answer(scope: &Scope, answered: NexusAnswered, answer: bytes::Bytes) ->
     let queue = &token.workflow().workflow_id;
     let (answered, answer) = (&answered, &answer);
     to_home(&scope.call, scope.namespace_id(), queue, Repeat::Unsafe, |_| async move {
-        if scope.call.shared.backend.answer_nexus_task(id, answered.clone()).await? {
+        if scope.call.shared.backend.answer_nexus_task(scope.namespace_id(), id, answered.clone()).await? {
             Ok(answer.clone())
         } else {
             Err(RouteFailure::Status(unknown()))

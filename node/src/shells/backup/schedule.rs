@@ -57,7 +57,7 @@ pub async fn keep_making(router: Router, config: config::Backup, mut target: Tar
 /// Makes one of them now.
 pub async fn make_now(router: Router, config: config::Backup) -> Result<()> {
     ensure!(!config.target.is_empty(), "set `backup.target`, or run `everlog backup create`");
-    crate::shells::audit::note(&router, "Backup", String::new());
+    crate::shells::audit::note(&router, "Backup", String::new()).await;
     spawn_blocking(move || make(&router, &config, &mut Target::new(&config.target)?, true)).await?
 }
 

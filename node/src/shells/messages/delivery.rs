@@ -138,6 +138,10 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
             NodeMessage::Audit { shard, cursor } => {
                 audit::read(router, shard, cursor).await.map_or_else(NodeReply::Reject, NodeReply::Audit)
             }
+            NodeMessage::StoredBytes { shard, namespace_id } => {
+                let bytes = crate::shells::usage::stored_here(router, shard, namespace_id).await;
+                bytes.map_or_else(NodeReply::Reject, NodeReply::StoredBytes)
+            }
             NodeMessage::Record(acts) => audit::write(router, cluster::CLUSTER_SHARD, acts, Vec::new())
                 .await
                 .map_or_else(NodeReply::Reject, |()| NodeReply::Done),
@@ -159,8 +163,8 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                 Ok(outcome) => NodeReply::Message(outcome),
                 Err(reject) => NodeReply::Reject(reject),
             },
-            NodeMessage::Deployment { key, request } => {
-                match deployments::tell_here(router, key, request).await {
+            NodeMessage::Deployment { key, request, attempt } => {
+                match on_behalf(attempt, deployments::tell_here(router, key, request)).await {
                     Ok(()) => NodeReply::Done,
                     Err(reject) => NodeReply::Reject(reject),
                 }

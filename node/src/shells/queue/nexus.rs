@@ -95,6 +95,10 @@ impl NexusRequests {
         })
     }
 
+    pub(super) fn is_for(&self, namespace_id: &str, id: u64) -> bool {
+        self.waiting.get(&id).is_some_and(|waiting| waiting.dispatch.namespace_id == namespace_id)
+    }
+
     /// Whether somebody waited for it.
     pub(super) fn answer(&mut self, id: u64, answered: NexusAnswered) -> bool {
         self.waiting.remove(&id).is_some_and(|waiting| waiting.reply.send(answered).is_ok())

@@ -17,6 +17,7 @@ use crate::api::{
     auth::Caller,
     backend::Namespace,
     call::{Call, Scope},
+    checks::quota::Resource,
     checks::rate::{Class, Waiting},
     status,
 };
@@ -135,6 +136,26 @@ pub(super) async fn admit(call: Call, request: &impl ApiRequest) -> Result<(Scop
         call.client.check()?;
         if request.is_new_work() && shared.backend.is_short_of_room() {
             return Err(status::no_room());
+        }
+        if let Some(connection) = &call.connection {
+            shared.quotas.connect(&namespace.id, connection, api.connections_max)?;
+        }
+        if request.is_new_work() {
+            shared.quotas.check(
+                &shared.backend,
+                &namespace.id,
+                Resource::StoredBytes,
+                api.stored_bytes_max,
+            )?;
+        }
+        // A start is what a deprecated namespace refuses.
+        if request.is_new_work() && allowed == STARTABLE {
+            shared.quotas.check(
+                &shared.backend,
+                &namespace.id,
+                Resource::OpenWorkflows,
+                api.open_workflows_max,
+            )?;
         }
     }
     let limits = shared.dynamic.limits(&namespace);
