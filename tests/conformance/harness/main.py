@@ -11,7 +11,7 @@ import sys
 from harness import cargo, servers
 from harness.report import Report, known_differences
 
-PARTS = ("differential", "sdk", "cli", "replay", "examples")
+PARTS = ("differential", "sdk", "cli", "replay", "examples", "security")
 # Only if they are asked for: they need a browser, or Prometheus.
 MORE_PARTS = ("ui", "operations")
 
@@ -27,7 +27,7 @@ def main() -> int:
         runner.prepare()
     with contextlib.ExitStack() as stack:
         subject = judge = None
-        if set(options.parts) != {"operations"}:
+        if set(options.parts) - {"operations", "security"}:
             subject = stack.enter_context(subject_server(options))
         if any(part in options.parts for part in ("differential", "cli", "examples")):
             judge = stack.enter_context(judge_server(options))

@@ -12,6 +12,8 @@ import os
 # Servers are started while connections are open, and a child is only itself for an instant before it becomes another
 # program. gRPC would build its threads anew in that instant, and now and then end the child.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+# It would print three lines for each certificate that a server refuses.
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 import grpc  # noqa: E402
 from google.protobuf import symbol_database

@@ -28,6 +28,7 @@ FLAGS = (
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
+    "--ignore-certificate-errors",
 )
 WINDOW = {"width": 1500, "height": 1000}
 
@@ -42,7 +43,7 @@ def run(_, subject, options, report):
     base = f"http://{subject.ui}"
     until(lambda: wire.over_http(subject.ui, "GET", "/")[0], 200, "the files of the Web UI")
     if not (options.server or options.against_itself):
-        from . import console  # noqa: F401  (it starts nodes of its own)
+        from . import console, login  # noqa: F401  (they start nodes of their own)
     with contextlib.ExitStack() as stack:
         stack.callback(connection.close)
         stack.enter_context(worker(subject.addresses[-1], queue))

@@ -1,0 +1,96 @@
+"""The audit log says what the histories say."""
+
+import contextlib
+import json
+import socket
+
+from harness import wire
+from harness.cluster import WAIT_SECONDS_MAX
+
+from . import case, cluster_case, equal
+from .load import Load
+from .site import DENIED
+
+SIGNAL = "SignalWorkflowExecution"
+# How a node tells another one whose call it forwards.
+TEXTS = ("jwt", "forger", "elsewhere", SIGNAL, "default", "", "")
+ATTEMPT = b"".join(len(it).to_bytes(8, "little") + it.encode() for it in TEXTS)
+FORGED = {"everlog-attempt-bin": b"a\1" + ATTEMPT + b"\0"}
+
+
+@cluster_case
+def audit_equals_history(site):
+    nodes, names, answered = site.open(3), [f"order-{it}" for it in range(8)], []
+    credentials = {
+        "jwt:ann": {"token": site.token("default:write")},
+        "api-key:shop": {"token": site.key("shop", "default:write")},
+        "certificate:write": {"certificate": "write"},
+    }
+    callers = {(it, who): site.caller(at=it.api, **how) for it in nodes for who, how in credentials.items()}
+    for name in names:
+        callers[nodes[0], "jwt:ann"].start(name)
+    for caller in callers.values():
+        caller.headers |= FORGED
+        caller.signal(names[0])
+    equal(caller.signallers(names[0]), [who for _, who in callers])
+
+    def step(caller, number):
+        with contextlib.suppress(wire.Failure):
+            caller.signal(names[number % len(names)])
+            answered.append(names[number % len(names)])
+
+    def leads(node):
+        lines = wire.over_http(node.metrics, "GET", "/metrics")[2].decode().splitlines()
+        return sum(float(it.split()[-1]) for it in lines if it.startswith("raft_is_leader"))
+
+    with Load(callers, step) as load:
+        load.flow()
+        records = site.audit("--cursor", "cursor")
+        leader = max(nodes, key=leads)
+        leader.kill()
+        load.flow()
+        leader.start()
+        leader.until_ready()
+    reader = site.holder("default:write")
+    for name in names:
+        # No signal that is still on its way comes after this.
+        reader.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": name})
+    records += site.audit("--cursor", "cursor", "--peer", nodes[1].peer)
+    for log in (records, *(site.audit("--peer", it.peer) for it in nodes)):
+        for name in names:
+            wanted = {"operation": SIGNAL, "outcome": "done", "subject": f"workflow {name}"}
+            recorded = [it["who"] for it in log if wanted.items() <= it.items()]
+            equal(recorded, reader.signallers(name), name)
+            assert len(recorded) >= answered.count(name)
+
+
+@case
+def forged_header(site):
+    for caller in (site.caller(), site.holder("default:read")):
+        caller.headers |= FORGED
+        equal(caller.code(SIGNAL), DENIED.code)
+
+
+@case
+def audit_of_refusals_and_operators(site):
+    site.holder("other:read", sub="eve").code(SIGNAL, namespace="other")
+    site.until_recorded(who="jwt:eve", operation=SIGNAL, namespace="other", outcome="denied: no such role")
+    site.key("noted", "other:read")
+    site.everlog("key", "revoke", "noted")
+    site.everlog("backup", "create", "backups")
+    for operation in ("CreateApiKey", "RevokeApiKey", "Backup"):
+        site.until_recorded(who="certificate:olga", operation=operation)
+    equal({it["namespace"] for it in site.audit("--namespace", "other")}, {"other"})
+    equal(site.audit("--since", "2200-01-01T00:00:00Z"), [])
+
+
+@case
+def audit_to_syslog(site):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(WAIT_SECONDS_MAX)
+        site.spawn("audit", site.binary, "audit", "--follow", "--syslog=%s:%d" % server.getsockname())
+        connection = site.enter_context(server.accept()[0])
+    connection.settimeout(WAIT_SECONDS_MAX)
+    site.holder("default:write").start("followed")
+    line = next(it for it in connection.makefile() if "workflow followed" in it)
+    assert line.startswith("<110>1 ") and json.loads(line[line.index("{") :]) in site.audit(), line

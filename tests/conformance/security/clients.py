@@ -1,0 +1,98 @@
+"""The official SDKs and the CLI, with each kind of credential."""
+
+import asyncio
+import datetime
+import json
+import pathlib
+
+from harness import node
+from harness.cluster import WAIT_SECONDS_MAX
+from harness.servers import temporal_cli
+from temporalio import activity, workflow
+from temporalio.client import Client, TLSConfig
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+
+from . import case, equal
+from .site import DENIED
+
+HERE = pathlib.Path(__file__).resolve().parent
+KINDS = ("api-key", "jwt", "certificate")
+
+
+def credential(site, kind, role, name):
+    """A bearer token, and the files of a certificate, of its key and of the authority."""
+    if kind == "certificate":
+        return None, *site.files(role)
+    permission = f"default:{role}"
+    token = site.token(permission) if kind == "jwt" else site.key(f"{name}-{role}", permission)
+    return token, None, None, site.ca
+
+
+@activity.defn
+async def greet(name: str) -> str:
+    activity.heartbeat()
+    return f"Hello, {name}"
+
+
+@workflow.defn
+class Greeting:
+    name = ""
+
+    @workflow.run
+    async def run(self) -> str:
+        await workflow.wait_condition(lambda: self.name)
+        ample = datetime.timedelta(seconds=WAIT_SECONDS_MAX)
+        return await workflow.execute_activity(greet, self.name, start_to_close_timeout=ample)
+
+    @workflow.update
+    def tell(self, name: str):
+        self.name = name
+
+    @workflow.query
+    def told(self) -> str:
+        return self.name
+
+
+@case
+def python_sdk(site):
+    async def connect(kind, role):
+        token, *files = credential(site, kind, role, "python")
+        certificate, key, ca = (it and pathlib.Path(it).read_bytes() for it in files)
+        tls = TLSConfig(server_root_ca_cert=ca, client_cert=certificate, client_private_key=key)
+        return await Client.connect(site.nodes[0].api, api_key=token, tls=tls)
+
+    async def work(kind):
+        client, name = await connect(kind, "write"), f"python-{kind}"
+        code = {"workflows": [Greeting], "activities": [greet]}
+        runner = UnsandboxedWorkflowRunner()
+        async with Worker(await connect(kind, "worker"), task_queue=name, workflow_runner=runner, **code):
+            handle = await client.start_workflow(Greeting.run, id=name, task_queue=name)
+            await handle.execute_update(Greeting.tell, "Ann")
+            equal((await handle.result(), await handle.query(Greeting.told)), ("Hello, Ann", "Ann"))
+        equal((await handle.fetch_history()).events[0].principal.type, kind)
+
+    for kind in KINDS:
+        asyncio.run(asyncio.wait_for(work(kind), WAIT_SECONDS_MAX))
+    denied = [it for it in site.audit() if "python" in it["who"] and it["outcome"].startswith("denied")]
+    equal(denied, [], "calls that the SDK makes by itself")
+
+
+@case
+def typescript_sdk(site):
+    site.env["NODE_PATH"] = node.ensure(HERE.parent / "sdk" / "typescript")["NODE_PATH"]
+    pairs = [[credential(site, kind, role, "typescript") for role in ("write", "worker")] for kind in KINDS]
+    site.run("node", HERE / "client.js", site.nodes[0].api, json.dumps(pairs))
+
+
+@case
+def cli(site):
+    flags = ("--api-key", "--tls-cert-path", "--tls-key-path", "--tls-ca-path")
+    for kind in KINDS:
+        writer, reader = (
+            [f"{flag}={it}" for flag, it in zip(flags, credential(site, kind, role, "cli")) if it]
+            for role in ("write", "read")
+        )
+        command, name = (temporal_cli(), "workflow", f"--address={site.nodes[0].api}"), f"-w=cli-{kind}"
+        site.run(*command, "start", name, "--type=Order", "--task-queue=cli", *writer)
+        assert f'"{kind}"' in site.run(*command, "show", name, "--output=json", *reader)
+        assert DENIED.message in site.run(*command, "terminate", name, *reader, code=1)

@@ -1,0 +1,71 @@
+"""Tokens, keys and certificates: true ones, ended ones and forged ones."""
+
+import hmac
+import json
+
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from harness.cluster import until
+from jwt.utils import base64url_encode
+
+from . import case, equal
+from .issuer import NEW_KEY
+from .site import DENIED
+
+READ = "default:read"
+
+
+@case
+def signatures(site):
+    for kid, new in NEW_KEY.items():
+        equal(site.holder(READ, kid=kid).code(), "Ok", kid)
+        equal(site.holder(READ, kid=kid, key=new()).code(), DENIED.code, kid)
+        public = site.issuer.keys[kid][1].public_key()
+        secret = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+        for algorithm in ("none", "HS256", kid):
+            header = base64url_encode(json.dumps({"alg": algorithm, "kid": kid}).encode())
+            signed = header + b"." + site.token(READ).split(".")[1].encode()
+            for signature in (b"", base64url_encode(hmac.digest(secret, signed, "sha256"))):
+                equal(site.caller((signed + b"." + signature).decode()).code(), DENIED.code, algorithm)
+
+
+@case
+def claims(site):
+    for wrong in ({"exp": None}, {"aud": None}, {"iss": None}, {"iss": "x"}, {"nbf": 2**33}, {"sub": None}):
+        equal(site.holder(READ, **wrong).code(), DENIED.code, wrong)
+    equal(site.holder("unknown", READ, aud=["x", "everlog"]).code(), "Ok")
+    member = site.holder(realm_access={"roles": ["staff", "support"]})
+    equal((member.code(), member.code("SignalWorkflowExecution")), ("Ok", DENIED.code))
+    equal(site.holder(realm_access={"roles": [READ]}, groups=["support"]).code(), DENIED.code)
+
+
+@case
+def issuer_changes_its_keys(site):
+    site.issuer.keys["next"] = ("ES256", NEW_KEY["ES256"]())
+    caller = site.holder(READ, kid="next")
+    until(caller.code, "Ok", "the new key")
+    del site.issuer.keys["next"]
+    until(caller.code, DENIED.code, "the end of the key")
+
+
+@case
+def api_keys(site):
+    key = site.key("reports", READ)
+    caller = site.caller(key)
+    equal((caller.code(), caller.code("SignalWorkflowExecution")), ("Ok", DENIED.code))
+    equal(site.caller(key[:-8] + "A" * 8).code(), DENIED.code)
+    listed = site.everlog("key", "list")
+    assert "reports" in listed and key not in listed + site.everlog("audit")
+    site.everlog("key", "revoke", "reports")
+    until(caller.code, DENIED.code, "the revocation")
+    equal((site.caller(site.key("reports", READ)).code(), caller.code()), ("Ok", DENIED.code))
+    until(site.caller(site.key("ended", READ, "--days", "0")).code, DENIED.code, "the end of the key")
+
+
+@case
+def certificates(site):
+    site.everlog("cert", "client", "read", "--folder", "certs/foreign")
+    for name, code in (("read", "Ok"), ("olga", DENIED.code), ("foreign/read", "Unavailable")):
+        equal(site.caller(certificate=name).code(), code, name)
+    equal(site.caller(site.token("other:read"), "read").code(), DENIED.code, "a token counts instead")
+    for address in (site.nodes[0].http, site.nodes[0].ui):
+        equal(site.caller(certificate="read").https(address, "GET", "/api/v1/namespaces/default")[0], 200)

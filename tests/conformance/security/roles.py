@@ -1,0 +1,182 @@
+"""Every method and port, with wrong credentials and the right one."""
+
+import collections
+import functools
+import pathlib
+import re
+
+from harness import wire
+from harness.cluster import until
+from temporalio.api.testservice.v1 import service_pb2 as testing
+
+from . import case, equal
+from .issuer import NEW_KEY
+from .site import DENIED
+
+ROLES = ("nothing", "read", "worker", "write", "admin")
+# From docs/security.md, and on purpose not from the server's table. The first that matches counts.
+NEEDS = {
+    "GetClusterInfo|GetSearchAttributes|ListNamespaces": "any",
+    "Poll.*TaskQueue|Respond.*|Record.*|ResetStickyTaskQueue|ShutdownWorker": "worker",
+    "(Describe|List|Count|Scan|Get|Query|Poll|Fetch|Validate).*": "read",
+    ".*(Namespace|SearchAttributes|NexusEndpoint|RemoteCluster|TimeSkipping.*)|Sleep.*": "admin",
+    ".*": "write",
+}
+ROUTES = (
+    ("GET", "/api/v1/namespaces/{}", "read"),
+    ("GET", "/api/v1/namespaces/{}/workflows", "read"),
+    ("GET", "/api/v1/namespaces/{}/workflows/w/history", "read"),
+    ("POST", "/api/v1/namespaces/{}/workflows/w/signal/go", "write"),
+    ("DELETE", "/api/v1/namespaces/{}/schedules/s", "write"),
+    ("POST", "/api/v1/namespaces/{}/update", "admin"),
+    ("GET", "/api/v1/nexus/endpoints", "read"),
+    ("POST", "/api/v1/nexus/endpoints", "admin"),
+)
+UI_ROUTES = (
+    ("GET", "/api/v1/namespaces/{}/workflows/w/run/r/history.json", "read"),
+    ("GET", "/everlog/cluster", "read"),
+    *(("POST", f"/everlog/{it}/99", "admin") for it in ("drain", "resume", "remove", "backup")),
+)
+AS_A_PAGE = {"x-everlog-action": "1", "cookie": "_csrf=same", "x-csrf-token": "same"}
+PEER_PROTO = pathlib.Path(__file__).resolve().parents[3] / "proto" / "cluster.proto"
+COLUMNS = ("none", "expired", "wrong key", "audience", "namespace", "too low", "right")
+
+
+def grpc_doors():
+    """Of each: its group, name and role, whether it has a namespace, and a call that returns any refusal."""
+
+    def knock(method, has_namespace, caller, namespace):
+        code = caller.code(method, **({"namespace": namespace} if has_namespace else {}))
+        assert code != "Unavailable" or "RemoteCluster" in method, f"{method}: {code}"
+        return code == DENIED.code
+
+    for module in (wire.workflow, wire.operator, testing):
+        [service] = module.DESCRIPTOR.services_by_name.values()
+        # The last one ends the namespace.
+        for method in sorted(service.methods, key=lambda it: it.name == "DeleteNamespace"):
+            if method.name != "GetSystemInfo":
+                role = next(role for names, role in NEEDS.items() if re.fullmatch(names, method.name))
+                named = "namespace" in method.input_type.fields_by_name
+                target = method.name if named else f"/{service.full_name}/{method.name}"
+                yield service.name, method.name, role, named, functools.partial(knock, target, named)
+
+
+def http_doors(node):
+    def knock(address, verb, path, caller, namespace):
+        status, body = caller.https(address, verb, path.format(namespace), AS_A_PAGE)
+        is_denied = DENIED.message.encode() in body
+        # A whole history has its errors in its body.
+        assert is_denied == (status in (401, 403)) or path.endswith(".json"), (path, status, body)
+        return is_denied and (status, body)
+
+    for group, address, routes in (("HTTP", node.http, ROUTES), ("Web UI", node.ui, ROUTES + UI_ROUTES)):
+        for verb, path, role in routes:
+            yield group, f"{verb} {path}", role, "{}" in path, functools.partial(knock, address, verb, path)
+
+
+@case
+def every_method(site):
+    holder, root, forged = functools.cache(site.holder), "temporal-system:admin", NEW_KEY["ES256"]()
+    retention = {"workflow_execution_retention_period": {"seconds": 86_400}}
+    holder(root).call("RegisterNamespace", namespace="orders", **retention)
+    strangers = [site.caller(), holder(root, exp=1), site.holder(root, key=forged), holder(root, aud="x")]
+    table, wrong = collections.defaultdict(collections.Counter), []
+    for group, name, role, named, knock in (*http_doors(site.nodes[0]), *grpc_doors()):
+        if role == "any":
+            others = [None, holder(), holder("other:read")]
+        else:
+            low = holder(f"temporal-system:{ROLES[ROLES.index(role) - 1]}")
+            others = [holder("other:admin"), low, holder(("orders:" if named else "temporal-system:") + role)]
+        table[group]["methods"] += 1
+        for column, caller in zip(COLUMNS, strangers + others):
+            if caller:
+                refusal = knock(caller, "orders")
+                table[group][column] += not refusal
+                if bool(refusal) == (column == "right"):
+                    wrong.append(f"{name} ({role}) with {column}")
+                if refusal and named:
+                    equal(knock(caller, "missing"), refusal, f"{name} in a missing namespace")
+    equal(wrong, [], "wrongly decided")
+    head = ("methods", *COLUMNS)
+    rows = {"let in": head} | {group: [counts[it] for it in head] for group, counts in table.items()}
+    return "\n".join(f"{group:16}" + "".join(f"{it:>11}" for it in row) for group, row in rows.items())
+
+
+@case
+def open_to_all(site):
+    for caller in (site.caller(), site.holder(exp=1)):
+        equal(caller.code("GetSystemInfo"), "Ok")
+        equal(caller.code("/grpc.health.v1.Health/Check"), "Ok")
+        for path in ("/healthz", "/everlog", "/api/v1/settings"):
+            equal(caller.https(site.nodes[0].ui, "GET", path)[0], 200, path)
+    equal(site.caller(tls=False).code("GetSystemInfo"), "Unavailable", "without TLS")
+
+
+@case
+def peer_port(site):
+    site.everlog("cert", "operator", "olga", "--folder", "certs/foreign")
+    site.everlog("cert", "operator", "ended", "--days", "0")
+    caller = functools.partial(site.caller, site.token("temporal-system:admin"), at=site.nodes[0].peer)
+    paths = [
+        f"/everlog.cluster.v1.{service}/{method}"
+        for service, body in re.findall(r"(?ms)^service (\w+)(.*?)^}", PEER_PROTO.read_text())
+        for method in re.findall(r"rpc (\w+)", body)
+    ]
+    status = "/everlog.cluster.v1.Admin/Status"
+    assert status in paths
+    equal(caller("olga").code(status), "Ok")
+    until(lambda: caller("ended").code(status), "Unavailable", "the end of a certificate")
+    for path in (*paths, "SignalWorkflowExecution"):
+        for stranger in (caller(tls=False), *map(caller, (None, "write", "foreign/olga", "ended"))):
+            equal(stranger.code(path), "Unavailable", path)
+    for path in paths:
+        equal(caller("olga", at=site.nodes[0].api).code(path), "Unimplemented", f"{path} on the API's port")
+
+
+@case
+def only_own_namespaces(site):
+    def listed(*permissions):
+        return {it.namespace_info.name for it in site.holder(*permissions).call("ListNamespaces").namespaces}
+
+    equal(listed("other:read", "missing:admin"), {"other"})
+    assert listed("temporal-system:read") >= {"default", "other"}
+    known = site.holder("default:read").call("DescribeNamespace").namespace_info.id
+    stranger = site.holder("other:admin")
+    for name in ("", "other"):
+        for id_ in (known, "00000000-0000-4000-8000-000000000007"):
+            equal(stranger.code("DescribeNamespace", namespace=name, id=id_), DENIED.code)
+            equal(stranger.code("DeleteNamespace", namespace=name, namespace_id=id_), DENIED.code)
+
+
+def task_token(site, name):
+    site.holder("default:write").start(name, workflow_task_timeout={"seconds": 120})
+    return site.holder("default:worker").call("PollWorkflowTaskQueue", task_queue={"name": name}).task_token
+
+
+@case
+def task_token_of_another_namespace(site):
+    token, thief = task_token(site, "stolen"), site.holder("other:admin", "default:read")
+    for method in wire.METHODS.by_name:
+        if wire.METHODS.request_has(method, "task_token"):
+            for namespace in ("", "other", "default"):
+                equal(thief.code(method, namespace=namespace, task_token=token), DENIED.code, method)
+    site.holder("default:worker").call("RespondWorkflowTaskCompleted", namespace="", task_token=token)
+
+
+@case
+def commands_for_another_namespace(site):
+    child = {"workflow_id": "child", "workflow_type": {"name": "Order"}, "task_queue": {"name": "child"}}
+    kinds = {
+        "start_child_workflow_execution": child,
+        "signal_external_workflow_execution": {"execution": {"workflow_id": "w"}, "signal_name": "go"},
+        "request_cancel_external_workflow_execution": {"workflow_id": "w"},
+    }
+    tries = (("other", "worker", DENIED.code), ("missing", "write", DENIED.code), ("other", "write", "Ok"))
+    for kind, fields in kinds.items():
+        token = task_token(site, kind)
+        for namespace, role, code in tries:
+            command = {"command_type": f"COMMAND_TYPE_{kind.upper()}"}
+            command[f"{kind}_command_attributes"] = fields | {"namespace": namespace}
+            worker = site.holder("default:worker", f"other:{role}")
+            found = worker.code("RespondWorkflowTaskCompleted", task_token=token, commands=[command])
+            equal(found, code, (kind, namespace, role))

@@ -1,0 +1,166 @@
+"""A cluster that is set up as docs/security.md says, and its callers."""
+
+import contextlib
+import http.client
+import json
+import os
+import ssl
+import uuid
+
+from harness import wire
+from harness.cluster import WAIT_SECONDS_MAX, Cluster, Node, free_address, until
+from harness.servers import temporal_cli
+from harness.wire import grpc
+from temporalio.api.errordetails.v1 import PermissionDeniedFailure
+
+from .issuer import Issuer
+
+DENIED = wire.Failure("PermissionDenied", "Request unauthorized.", [PermissionDeniedFailure()])
+TLS = """
+[{port}.tls]
+{mode}
+certificate = "certs/{name}.pem"
+key = "certs/{name}.key"
+authority = "certs/ca.pem"
+"""
+AUTH = """
+[auth]
+{mode}
+groups = {{ support = ["default:read"] }}
+certificates = {{ write = ["default:write"], worker = ["default:worker"], read = ["default:read"] }}
+[auth.jwt]
+keys = "{url}/keys"
+issuer = "{url}"
+audience = "everlog"
+groups_claim = "realm_access.roles"
+refresh_seconds = 1
+[dynamic]
+"system.enableCrossNamespaceCommands" = true
+"""
+
+
+class Site(Cluster):
+    def __init__(self, binary):
+        super().__init__(binary)
+        self.env["PATH"] = os.path.dirname(temporal_cli()) + os.pathsep + self.env["PATH"]
+        self.issuer = self.enter_context(Issuer())
+        self.token = self.issuer.token
+        self.nodes = [SecureNode(self, number) for number in (1, 2, 3)]
+        self.env["EVERLOG_PEER"] = self.nodes[0].peer
+        self.env["EVERLOG_TLS_CERT"], self.env["EVERLOG_TLS_KEY"], self.ca = self.files("olga")
+        self.env["EVERLOG_TLS_CA"] = self.ca
+        self.everlog("cert", "operator", "olga")
+        for name in ("write", "worker", "read"):
+            self.everlog("cert", "client", name)
+
+    def open(self, count):
+        """Starts one node or three, which require TLS and roles."""
+        del self.nodes[count:]
+        for node in self.nodes:
+            node.secure()
+        if count > 1:
+            return self.form()
+        node = self.nodes[0]
+        self.form("bootstrap_expect=1", f"api.http_listen={node.http}", f"ui.listen={node.ui}")
+        retention = {"workflow_execution_retention_period": {"seconds": 86_400}}
+        root = self.caller(self.key("root", "temporal-system:admin"))
+        root.call("RegisterNamespace", namespace="other", **retention)
+
+    def files(self, name):
+        return [str(self.folder / "certs" / it) for it in (f"{name}.pem", f"{name}.key", "ca.pem")]
+
+    def caller(self, token=None, certificate=None, at=None, tls=True):
+        caller = Caller(self, at or self.nodes[0].api, token, certificate, tls)
+        self.callback(caller.channel.close)
+        return caller
+
+    def holder(self, *permissions, **claims):
+        return self.caller(self.token(*permissions, **claims))
+
+    def key(self, name, role, *more):
+        return self.everlog("key", "create", name, "--role", role, *more).strip()
+
+    def audit(self, *options):
+        return [json.loads(line) for line in self.everlog("audit", *options).splitlines()]
+
+    def until_recorded(self, **fields):
+        until(lambda: any(fields.items() <= it.items() for it in self.audit()), True, f"a record {fields}")
+
+
+class SecureNode(Node):
+    def __init__(self, site, number):
+        super().__init__(site, number)
+        self.http, self.ui = free_address(), free_address()
+        self.config = site.folder / f"{self.name}.toml"
+        self.config.write_text("")
+        self.certify()
+
+    def certify(self):
+        self.cluster.everlog("cert", "node", self.name, "127.0.0.1", "localhost")
+
+    def secure(self, mode=""):
+        ports = "".join(TLS.format(port=port, mode=mode, name=self.name) for port in ("peer", "api"))
+        self.config.write_text(ports + AUTH.format(mode=mode, url=self.cluster.issuer.url))
+
+    def options(self):
+        return ["--config", self.config, *super().options()]
+
+
+class Caller:
+    def __init__(self, site, address, token, certificate, tls):
+        self.headers = {"authorization": f"Bearer {token}"} if token else {}
+        self.context = ssl.create_default_context(cafile=site.ca)
+        own = site.files(certificate)[:2] if certificate else []
+        if own:
+            self.context.load_cert_chain(*own)
+        options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_retries", 0)]
+        if tls:
+            files = [(site.folder / it).read_bytes() for it in (site.ca, *reversed(own))]
+            self.channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), options)
+        else:
+            self.channel = grpc.insecure_channel(address, options)
+
+    def send(self, path, message=b""):
+        metadata = tuple((wire.SDK_METADATA | self.headers).items())
+        return wire.finish(self.channel.unary_unary(path).future(message, WAIT_SECONDS_MAX, metadata))
+
+    def call(self, method, **fields):
+        path, request, response = wire.METHODS.by_name[method]
+        if wire.METHODS.request_has(method, "namespace"):
+            fields.setdefault("namespace", "default")
+        return response.FromString(self.send(path, request(**fields).SerializeToString()))
+
+    def code(self, method="CountWorkflowExecutions", **fields):
+        """The code of the answer to a method, or to a path."""
+        try:
+            (self.send if "/" in method else self.call)(method, **fields)
+            return "Ok"
+        except wire.Failure as failure:
+            # A denial that tells more is another answer.
+            return repr(failure) if failure.code == DENIED.code and failure != DENIED else failure.code
+
+    def https(self, address, verb, path, headers=()):
+        connection = http.client.HTTPSConnection(address, timeout=WAIT_SECONDS_MAX, context=self.context)
+        with contextlib.closing(connection):
+            connection.request(verb, path, None, self.headers | dict(headers))
+            answer = connection.getresponse()
+            return answer.status, answer.read()
+
+    def start(self, name, **fields):
+        fields |= {"workflow_type": {"name": "Order"}, "task_queue": {"name": name}}
+        self.call("StartWorkflowExecution", workflow_id=name, request_id=name, **fields)
+
+    def signal(self, name):
+        fields = {"workflow_execution": {"workflow_id": name}, "request_id": str(uuid.uuid4())}
+        self.call("SignalWorkflowExecution", signal_name="go", **fields)
+
+    def signallers(self, name):
+        """The principal of each signal in a history."""
+        found, fields = [], {"execution": {"workflow_id": name}}
+        while fields.get("next_page_token") != b"":
+            page = self.call("GetWorkflowExecutionHistory", **fields)
+            fields["next_page_token"] = page.next_page_token
+            for event in page.history.events:
+                if event.HasField("workflow_execution_signaled_event_attributes"):
+                    found.append(f"{event.principal.type}:{event.principal.name}")
+        return found

@@ -1,0 +1,61 @@
+"""Login by OpenID Connect, on a node that requires TLS and roles."""
+
+import json
+import os
+import sys
+
+from harness import wire
+from harness.cluster import free_address, until
+from security.site import Site
+
+from .case import look
+
+USERS = {"reader": ["default:read"], "writer": ["default:write", "temporal-system:read"]}
+
+
+@look(refused=("/api/v1/", "/auth/refresh", "/everlog/", "favicon"))
+def login(t):
+    """A reader has no write actions. A writer terminates a workflow, and sees the cluster's page."""
+    site, provider = t.stack.enter_context(Site(os.environ["EVERLOG"])), free_address()
+    claims = ({"sub": name, "name": name, "permissions": it} for name, it in USERS.items())
+    users = (f"--user-claims={json.dumps(it)}" for it in claims)
+    site.spawn("provider", sys.executable, "-m", "oidc_provider_mock", "-p", provider.split(":")[1], *users)
+    until(lambda: wire.over_http(provider, "GET", "/jwks")[0], 200, "the provider")
+    node = site.nodes[0]
+    t.base = f"https://{node.ui}"
+    node.env = {
+        "TEMPORAL_AUTH_ENABLED": "true",
+        "TEMPORAL_AUTH_PROVIDER_URL": f"http://{provider}",
+        "TEMPORAL_AUTH_CLIENT_ID": "everlog",
+        "TEMPORAL_AUTH_CLIENT_SECRET": "secret",
+        "TEMPORAL_AUTH_CALLBACK_URL": f"{t.base}/auth/sso/callback",
+        "TEMPORAL_AUTH_USE_ID_TOKEN_AS_BEARER": "true",
+    }
+    node.settings += [f"auth.jwt.keys=http://{provider}/jwks", f"auth.jwt.issuer=http://{provider}"]
+    site.open(1)
+    caller = site.caller(certificate="write")
+    caller.start("order-7")
+    until(lambda: caller.https(node.ui, "GET", "/")[0], 200, "the files of the Web UI")
+    t.page.route(lambda url: "//127.0.0.1" not in url, lambda route: route.abort())
+
+    def log_in(user):
+        t.open("workflows")
+        t.page.get_by_test_id("login-button").click()
+        t.press(user)
+        t.page.get_by_role("link", name="order-7").first.click()
+        t.page.get_by_test_id("workflow-id-heading").wait_for()
+
+    log_in("reader")
+    assert not t.page.locator("button:enabled", has_text="Request Cancellation").locator("visible=true").all()
+    t.open("/everlog")
+    t.see("This page needs the role")
+    t.page.evaluate("localStorage.clear()")
+    t.page.context.clear_cookies()
+
+    log_in("writer")
+    t.page.locator("button:enabled", has_text="Request Cancellation").locator("visible=true").first.wait_for()
+    t.act("Terminate")
+    t.confirm()
+    site.until_recorded(who="jwt:writer", operation="TerminateWorkflowExecution", outcome="done")
+    t.open("/everlog")
+    t.see("1 of 1 nodes ready")
