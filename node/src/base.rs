@@ -6,6 +6,7 @@ pub mod audit;
 pub mod bounds;
 pub mod clock;
 pub mod config;
+pub mod encryption;
 pub mod fitness;
 pub mod metrics;
 pub mod time_skipping;

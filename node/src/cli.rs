@@ -60,6 +60,8 @@ enum Command {
     Cluster(cluster::Options),
     /// Make, list or check backups.
     Backup {
+        #[command(flatten)]
+        keys: crate::base::encryption::Encryption,
         #[command(subcommand)]
         command: backup::Command,
     },
@@ -117,7 +119,7 @@ pub fn main() -> ExitCode {
         Command::DemoWorker(options) => demo::work(options),
         Command::Server(options) => server::run(options),
         Command::Cluster(options) => cluster::run(options),
-        Command::Backup { command } => backup::run(command),
+        Command::Backup { command, keys } => backup::run(command, &keys),
         Command::Restore(options) => backup::restore(options),
         Command::Cert(options) => cert::run(options),
         Command::Key(options) => key::run(options),

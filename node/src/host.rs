@@ -33,6 +33,7 @@ mod api;
 pub mod bare;
 pub mod clocks;
 mod connections;
+pub mod data_key;
 pub mod disk_space;
 mod edge;
 mod files;
@@ -483,6 +484,7 @@ fn damaged(error: &anyhow::Error, folder: &Path) -> String {
 pub(crate) async fn open_store(config: &Config, may_lack_end: bool) -> anyhow::Result<Store> {
     let (folder, mut options) = (config.data_dir.clone(), config.store.options());
     options.may_lack_end |= may_lack_end;
+    options.key = data_key::unlock(config).await?;
     match tokio::task::spawn_blocking(move || Store::open(&folder, options)).await? {
         Err(error) if error.is_full() => Err(no_room(&error.to_string(), &config.data_dir)),
         Err(error @ everlog_raft_store::Error::NotWrittenThrough(_)) => anyhow::bail!(

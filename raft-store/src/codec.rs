@@ -12,6 +12,7 @@ use openraft::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    Key,
     types::{Payload, Types},
     wal::record::Head,
 };
@@ -23,6 +24,7 @@ const BYTES_MAX: u64 = 1 << 20;
 const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
+const ENCRYPTED: u8 = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -49,7 +51,12 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
 }
 
 /// Writes what an entry's record doesn't say already: version, kind, the leader's node, the payload.
-pub(crate) fn encode_entry(entry: &EntryOf<Types>, out: &mut Vec<u8>) -> Result<(), Error> {
+pub(crate) fn encode_entry(
+    head: &Head,
+    entry: &EntryOf<Types>,
+    key: Option<Key>,
+    out: &mut Vec<u8>,
+) -> Result<(), Error> {
     let mut put = |kind: u8| {
         out.extend_from_slice(&[VERSION, kind]);
         out.extend_from_slice(&entry.log_id.leader_id.node_id.to_le_bytes());
@@ -57,8 +64,12 @@ pub(crate) fn encode_entry(entry: &EntryOf<Types>, out: &mut Vec<u8>) -> Result<
     match &entry.payload {
         EntryPayload::Blank => put(BLANK),
         EntryPayload::Normal(payload) => {
-            put(NORMAL);
-            out.extend_from_slice(&payload.bytes);
+            let sealed = key
+                .map(|key| key.seal(&place(head), &payload.bytes))
+                .transpose()
+                .map_err(|error| Error::Malformed(error.to_string()))?;
+            put(if sealed.is_some() { ENCRYPTED } else { NORMAL });
+            out.extend_from_slice(sealed.as_deref().unwrap_or(&payload.bytes));
         }
         EntryPayload::Membership(membership) => {
             put(MEMBERSHIP);
@@ -68,7 +79,7 @@ pub(crate) fn encode_entry(entry: &EntryOf<Types>, out: &mut Vec<u8>) -> Result<
     Ok(())
 }
 
-pub(crate) fn decode_entry(head: &Head, body: &[u8]) -> Result<EntryOf<Types>, Error> {
+pub(crate) fn decode_entry(head: &Head, body: &[u8], key: Option<Key>) -> Result<EntryOf<Types>, Error> {
     let short = || Error::Malformed("it is too short".to_owned());
     let (&kind, rest) = versioned(body)?.split_first().ok_or_else(short)?;
     let (node_id, rest) = rest.split_first_chunk().ok_or_else(short)?;
@@ -76,11 +87,22 @@ pub(crate) fn decode_entry(head: &Head, body: &[u8]) -> Result<EntryOf<Types>, E
         openraft::impls::leader_id_adv::LeaderId { term: head.term, node_id: u64::from_le_bytes(*node_id) };
     let payload = match kind {
         BLANK if rest.is_empty() => EntryPayload::Blank,
-        NORMAL => EntryPayload::Normal(Payload::new(Bytes::copy_from_slice(rest))),
+        ENCRYPTED => {
+            let opened = key.and_then(|key| key.open(&place(head), rest));
+            EntryPayload::Normal(Payload::new(
+                opened.ok_or_else(|| Error::Malformed("it has another key".to_owned()))?,
+            ))
+        }
+        NORMAL if key.is_none() => EntryPayload::Normal(Payload::new(Bytes::copy_from_slice(rest))),
         MEMBERSHIP => EntryPayload::Membership(options().deserialize(rest).map_err(malformed)?),
         _ => return Err(Error::Malformed(format!("an entry of kind {kind}"))),
     };
     Ok(EntryOf::<Types> { log_id: LogIdOf::<Types> { leader_id, index: head.index }, payload })
+}
+
+/// An encrypted payload is bound to it.
+fn place(head: &Head) -> Vec<u8> {
+    [head.group, head.term, head.index].map(u64::to_le_bytes).concat()
 }
 
 fn versioned(bytes: &[u8]) -> Result<&[u8], Error> {
@@ -125,7 +147,7 @@ mod tests {
     fn what_is_malformed_is_an_error() {
         let head = Head { group: 1, kind: Kind::Entry, term: 3, index: 9 };
         for body in [&[][..], &[9, 1], &[1, 7, 0, 0, 0, 0, 0, 0, 0, 0], &[1, 1, 0]] {
-            assert!(decode_entry(&head, body).is_err(), "{body:?}");
+            assert!(decode_entry(&head, body, None).is_err(), "{body:?}");
         }
         assert!(decode::<u64>(&[1, 2, 3]).is_err());
     }
@@ -134,10 +156,11 @@ mod tests {
     fn entries_and_notes_are_what_they_were() {
         let leader_id = openraft::impls::leader_id_adv::LeaderId { term: 3, node_id: 2 };
         let log_id = LogIdOf::<Types> { leader_id, index: 9 };
+        let head = Head { group: 1, kind: Kind::Entry, term: 3, index: 9 };
         let mut bodies = Vec::new();
         for payload in payloads() {
             let mut body = Vec::new();
-            encode_entry(&EntryOf::<Types> { log_id, payload }, &mut body).expect("it encodes");
+            encode_entry(&head, &EntryOf::<Types> { log_id, payload }, None, &mut body).expect("it encodes");
             bodies.push(body);
         }
         // What a vote, a mark and the table's note of the last entry are made of.
@@ -147,10 +170,9 @@ mod tests {
 
         let golden = check("bodies-1.bin", &bincode::serialize(&bodies).expect("it encodes"));
         let bodies: Vec<Vec<u8>> = bincode::deserialize(&golden).expect("a list");
-        let head = Head { group: 1, kind: Kind::Entry, term: 3, index: 9 };
         for (payload, body) in payloads().into_iter().zip(&bodies) {
             let entry = EntryOf::<Types> { log_id, payload };
-            assert_eq!(decode_entry(&head, body).expect("it decodes"), entry);
+            assert_eq!(decode_entry(&head, body, None).expect("it decodes"), entry);
         }
         assert_eq!(decode::<VoteOf<Types>>(&bodies[3]).expect("it decodes"), vote);
         assert_eq!(decode::<Option<LogIdOf<Types>>>(&bodies[4]).expect("it decodes"), Some(log_id));

@@ -16,6 +16,7 @@ use std::{
     sync::Arc,
 };
 
+pub(crate) mod encrypted;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
 pub(crate) mod watched;

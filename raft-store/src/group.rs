@@ -25,7 +25,7 @@ use openraft::{
 };
 
 use crate::{
-    Error,
+    Error, Key,
     codec::{decode, decode_entry, encode, encode_entry},
     types::Types,
     wal::{
@@ -46,6 +46,7 @@ const READ_GAP_BYTES_MAX: u64 = 64 << 10;
 pub struct LogStore {
     group: u64,
     wal: Wal,
+    key: Option<Key>,
     log: Arc<Mutex<GroupLog>>,
     /// Set when entries were purged, so that somebody looks for segments that can go.
     purged: Arc<AtomicBool>,
@@ -67,6 +68,7 @@ impl LogStore {
         wal: Wal,
         recovered: Recovered,
         purged: Arc<AtomicBool>,
+        key: Option<Key>,
     ) -> Result<LogStore, Error> {
         let damaged = |error: crate::codec::Error| Error::Damaged { group, what: error.to_string() };
         let standing = &recovered.standing;
@@ -82,7 +84,7 @@ impl LogStore {
             last: purged_id,
             entries: Entries::new(recovered.first(), recovered.entries.into_values()),
         };
-        let store = LogStore { group, wal, log: Arc::new(Mutex::new(log)), purged };
+        let store = LogStore { group, wal, key, log: Arc::new(Mutex::new(log)), purged };
         let last_place = store.lock().entries.places().last().copied();
         if let Some(place) = last_place {
             let index = store.lock().entries.end() - 1;
@@ -207,7 +209,7 @@ impl LogStore {
                 let entry =
                     content.get(at..).and_then(record::read).filter(|entry| self.is_entry(entry, index));
                 let entry = entry.ok_or_else(|| self.unreadable(place, index))?;
-                let decoded = decode_entry(&entry.head, entry.body);
+                let decoded = decode_entry(&entry.head, entry.body, self.key);
                 found.push(decoded.map_err(|error| self.wal.damaged(place, &error.to_string()))?);
             }
         }
@@ -336,7 +338,7 @@ impl RaftLogStorage<Types> for LogStore {
             }
             let mut encoded = Ok(());
             let head = self.head(Kind::Entry, log_id.leader_id.term, log_id.index);
-            let bytes = batch.put(&head, |out| encoded = encode_entry(&entry, out));
+            let bytes = batch.put(&head, |out| encoded = encode_entry(&head, &entry, self.key, out));
             encoded?;
             log.entries.push(entry, bytes as u32, ticket);
             log.last = Some(log_id);

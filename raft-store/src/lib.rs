@@ -8,6 +8,7 @@
 //! This crate does not know what the bytes mean. It hands committed payloads to a [`Machine`] and writes
 //! the rows that the machine names.
 
+mod cipher;
 mod codec;
 pub mod disk;
 mod group;
@@ -26,6 +27,7 @@ mod wal;
 
 use std::sync::Arc;
 
+pub use cipher::Key;
 pub use disk::watched::{Wait, Waits};
 pub use group::LogStore;
 pub use running_hash::{RunningHash, SpanHash};

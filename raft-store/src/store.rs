@@ -18,7 +18,7 @@ use bytes::Bytes;
 use openraft::{EntryPayload, RaftLogReader as _, type_config::alias::SnapshotMetaOf};
 
 use crate::{
-    Error, Trouble,
+    Error, Key, Trouble,
     disk::{
         Disk, Lock, OsDisk,
         watched::{Waits, WatchedDisk, WatchedTable},
@@ -53,12 +53,21 @@ pub struct Options {
     /// Somebody can do without the end of the log: if it is damaged it is cut off, and what was applied need not
     /// be in the log.
     pub may_lack_end: bool,
+    /// Encrypts entries and rows. A store has the same key, or none, for all its life; another one looks like damage.
+    pub key: Option<Key>,
 }
 
 impl Default for Options {
     fn default() -> Options {
         let (wal, checkpoint) = (WalOptions::default(), CheckpointOptions::default());
-        Options { wal, checkpoint, cache_bytes: 16 << 20, unsafe_tables: false, may_lack_end: false }
+        Options {
+            wal,
+            checkpoint,
+            cache_bytes: 16 << 20,
+            unsafe_tables: false,
+            may_lack_end: false,
+            key: None,
+        }
     }
 }
 
@@ -80,6 +89,7 @@ struct Inner {
     /// Set when entries were purged.
     purged: Arc<AtomicBool>,
     may_lack_end: bool,
+    key: Option<Key>,
     /// The checkpointer and the compactor.
     threads: Mutex<Vec<JoinHandle<()>>>,
     waits: Waits,
@@ -133,12 +143,16 @@ impl Store {
         disk: Arc<dyn Disk>,
         lock: Lock,
         base: Arc<dyn OrderedTable>,
-        options: Options,
+        mut options: Options,
     ) -> Result<Store, Error> {
+        if options.key.is_some() {
+            // sled must compare the keys of rows, which hold ids and search attributes. So it gets none.
+            options.checkpoint.sorted_bytes_max = u64::MAX;
+        }
         let waits = Waits::default();
         let disk: Arc<dyn Disk> = Arc::new(WatchedDisk { disk, waits: waits.clone() });
         let base: Arc<dyn OrderedTable> = Arc::new(WatchedTable::new(base, waits.clone()));
-        let shelf = Arc::new(Shelf::new(disk.clone())?);
+        let shelf = Arc::new(Shelf::new(disk.clone(), options.key)?);
         let settler = Arc::new(Settler::open(&*disk, base.clone())?);
         let sorted = shelf.open_all(settler.scrubber.last().0)?;
         let is_settling = settler.resume(sorted.first())?;
@@ -165,6 +179,7 @@ impl Store {
             groups: Mutex::default(),
             purged: Arc::default(),
             may_lack_end: options.may_lack_end,
+            key: options.key,
             threads: Mutex::default(),
             waits,
             _lock: lock,
@@ -202,7 +217,7 @@ impl Store {
         }
         let mut recovered_groups = inner.recovered();
         let recovered = recovered_groups.remove(&group).unwrap_or_default();
-        let log = LogStore::new(group, inner.wal.clone(), recovered, inner.purged.clone())?;
+        let log = LogStore::new(group, inner.wal.clone(), recovered, inner.purged.clone(), inner.key)?;
         let mark = inner.tables.mark(group).unwrap_or_default();
         // What was applied was committed, so rows may be ahead of a log that lost its end: the library lets the log
         // begin behind them.

@@ -51,7 +51,7 @@ golden! {
 
 #[test]
 fn entries_of_shards() {
-    let make = |sampler: &mut Sampler| Entry { at: sampler.make(), parts: sampler.make() };
+    let make = |sampler: &mut Sampler| Entry { at: sampler.make(), parts: sampler.make(), acts: Vec::new() };
     check_golden(path!("entry-1.bin"), make, Entry::encode, Entry::decode);
 }
 

@@ -13,7 +13,7 @@ use everlog_engine::cluster::REPLICAS_DEFAULT;
 use everlog_raft_store::Options;
 use serde::{Deserialize, Serialize};
 
-use crate::base::bounds::APPEND_BYTES_MAX;
+use crate::base::{bounds::APPEND_BYTES_MAX, encryption::Encryption};
 
 mod load;
 mod security;
@@ -59,6 +59,7 @@ pub struct Config {
     pub raft: Raft,
     pub store: Store,
     pub backup: Backup,
+    pub encryption: Encryption,
     pub log: Log,
     /// Limits and switches under the names that users of the real server know.
     pub dynamic: BTreeMap<String, toml::Value>,
@@ -231,6 +232,7 @@ impl Default for Config {
             raft: Raft::default(),
             store: Store::default(),
             backup: Backup::default(),
+            encryption: Encryption::default(),
             log: Log::default(),
             dynamic: BTreeMap::new(),
             peers: Vec::new(),

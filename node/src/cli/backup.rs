@@ -12,7 +12,7 @@ use super::{
     operator::AnyNode,
     server::{NodeOptions, runtime},
 };
-use crate::base::clock::Clock;
+use crate::base::{clock::Clock, encryption::Encryption};
 use crate::shells::{
     backup::{self, BackupStatus, file::Summary, target::Target},
     messages::{NodeMessage, NodeReply},
@@ -52,14 +52,14 @@ pub(super) struct Restore {
     node: NodeOptions,
 }
 
-pub(super) fn run(command: Command) -> Result<()> {
+pub(super) fn run(command: Command, keys: &Encryption) -> Result<()> {
     let runtime = runtime()?;
     let _within = runtime.enter();
     match command {
-        Command::Create { target, incremental, node } => create(&target, incremental, &node.address()?),
-        Command::List { target } => list(&target),
+        Command::Create { target, incremental, node } => create(&target, keys, incremental, &node.address()?),
+        Command::List { target } => list(&target, keys),
         Command::Verify { source } => {
-            let (mut target, name) = find(&source)?;
+            let (mut target, name) = find(&source, keys)?;
             target.verify(&name).map(|summaries| tell("is whole", &summaries))
         }
         Command::Status(node) => runtime.block_on(status(&node.address()?)),
@@ -69,20 +69,21 @@ pub(super) fn run(command: Command) -> Result<()> {
 pub(super) fn restore(options: Restore) -> Result<()> {
     let runtime = runtime()?;
     let _within = runtime.enter();
-    let (config, (mut target, name)) = (options.node.load()?, find(&options.source)?);
+    let config = options.node.load()?;
+    let (mut target, name) = find(&options.source, &config.encryption)?;
     tell("is restored", &backup::restore::restore(&config, &mut target, &name)?);
     say!("Start `everlog server` with the same options, and further nodes with empty folders and `--join`.");
     Ok(())
 }
 
-fn create(target: &str, is_incremental: bool, address: &str) -> Result<()> {
+fn create(target: &str, keys: &Encryption, is_incremental: bool, address: &str) -> Result<()> {
     let status = Handle::current().block_on(ask(address))?;
     ensure!(status.initialized, "the cluster is not formed yet");
     if target == "-" {
         ensure!(!is_incremental, "an incremental backup needs the folder of the earlier ones");
         return fetch(address, String::new(), &mut std::io::stdout().lock());
     }
-    let mut target = Target::new(target)?;
+    let mut target = Target::new(target, keys)?;
     let newest = if is_incremental { target.of_cluster(&status.cluster_id)?.pop() } else { None };
     let base = serde_json::to_string(&newest.filter(|newest| target.chain(&newest.name()).is_ok()))?;
     target.save(|file| fetch(address, base, file)).map(|summary| tell("is written", &[summary]))
@@ -99,8 +100,8 @@ fn fetch(address: &str, base: String, to: &mut impl Write) -> Result<()> {
     })
 }
 
-fn list(location: &str) -> Result<()> {
-    let mut target = Target::new(location)?;
+fn list(location: &str, keys: &Encryption) -> Result<()> {
+    let mut target = Target::new(location, keys)?;
     let names = target.names()?;
     ensure!(!names.is_empty(), "there is no backup in {location}");
     say!("{:<44} {:>12} {:<11} {:<36} SHARDS  VERSION", "FILE", "BYTES", "KIND", "CLUSTER");
@@ -143,8 +144,8 @@ async fn status(address: &str) -> Result<()> {
 }
 
 /// The backup that a source means. A folder that leaves a doubt means none.
-fn find(source: &str) -> Result<(Target, String)> {
-    let (mut target, name) = Target::of_source(source)?;
+fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
+    let (mut target, name) = Target::of_source(source, keys)?;
     if let Some(name) = name {
         return Ok((target, name));
     }

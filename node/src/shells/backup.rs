@@ -12,6 +12,7 @@
 pub mod file;
 pub mod restore;
 pub mod schedule;
+mod sealed;
 pub mod source;
 pub mod target;
 
@@ -43,6 +44,7 @@ use tonic::Status;
 
 use crate::{
     api::status::of_reject,
+    base::encryption::Encryption,
     consensus::folder::FORM,
     shells::{
         barrier,
@@ -210,8 +212,9 @@ impl Cut {
     }
 
     /// Blocks for as long as it takes to read everything. The shards take turns, so that no pin is idle.
-    fn write(self, to: impl Write) -> io::Result<()> {
+    fn write(self, to: impl Write, encryption: &Encryption) -> io::Result<()> {
         let Pinned { router, id, nodes } = &self.pinned;
+        let to = sealed::writer(to, encryption).map_err(|error| io::Error::other(format!("{error:#}")))?;
         let mut writer = file::Writer::new(to, &self.header)?;
         let mut left: VecDeque<(u16, Cursor)> = router.shards().zip(self.cursors).collect();
         while let Some((shard, from)) = left.pop_front() {
@@ -251,6 +254,7 @@ async fn hold(router: &Router, millis: u16) {
 pub async fn stream(
     router: &Router,
     base: &str,
+    encryption: Encryption,
 ) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
     super::audit::note(router, "Backup", String::new()).await;
     let made = Cut::make(router, serde_json::from_str(base).ok().as_ref()).await;
@@ -258,7 +262,7 @@ pub async fn stream(
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     let writing = spawn_blocking(move || {
         let _turn = turn;
-        cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender)))
+        cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender)), &encryption)
     });
     // The stream ends well only if the writing did.
     let end = async { writing.await?.map(|()| Bytes::new()) };

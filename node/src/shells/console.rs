@@ -96,7 +96,8 @@ async fn act(
         "resume" => MemberRequest::Resume(member),
         "remove" => MemberRequest::Remove(member),
         "backup" => {
-            let made = schedule::make_now(router, node.config.backup.clone()).await;
+            let made =
+                schedule::make_now(router, node.config.backup.clone(), node.config.encryption.clone()).await;
             return made.map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")));
         }
         _ => return Err((StatusCode::NOT_FOUND, "there is no such action".to_owned())),

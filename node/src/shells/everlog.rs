@@ -63,7 +63,8 @@ impl Everlog {
 
 impl Application for Everlog {
     fn check(&self, config: &Config) -> anyhow::Result<Vec<String>> {
-        Target::new(&config.backup.target)?;
+        Target::new(&config.backup.target, &config.encryption)?;
+        config.encryption.keys()?;
         crate::host::load_tls(config)?;
         Authenticator::new(config.auth.as_ref())?;
         Ok(dynamic_config(config)?.1)
@@ -127,7 +128,10 @@ impl Application for Everlog {
             tasks.push(("what follows the leaders", tokio::spawn(follow)));
         }
         if !node.config.backup.target.is_empty() {
-            let (config, target) = (node.config.backup.clone(), Target::new(&node.config.backup.target)?);
+            let (config, target) = (
+                node.config.backup.clone(),
+                Target::new(&node.config.backup.target, &node.config.encryption)?,
+            );
             tasks.push((
                 "what makes backups",
                 tokio::spawn(backup::schedule::keep_making(router.clone(), config, target)),
@@ -155,6 +159,10 @@ impl Application for Everlog {
                 tokio::spawn(upgrade::raise_when_due(router.clone(), upgrade_after)),
             ),
             ("what counts open workflows", tokio::spawn(metrics::count_open(router.clone()))),
+            (
+                "what follows the master keys",
+                tokio::spawn(crate::host::data_key::keep_wrapped(Config::clone(&node.config))),
+            ),
             ("what records refusals", tokio::spawn(audit::keep_recording(router.clone()))),
             ("what removes old records", tokio::spawn(audit::expire(router.clone(), audit_retention))),
             ("what carries out batches", tokio::spawn(batches::carry_out(router.clone()))),
@@ -185,7 +193,7 @@ impl Application for Everlog {
             http: frontend.http(),
             ui: frontend.ui(&assets)?.merge(console::routes(router.clone(), node.clone(), &frontend)),
             handlers: Handlers {
-                internal: Arc::new(Answers { router }),
+                internal: Arc::new(Answers { router, encryption: node.config.encryption.clone() }),
                 forward: Arc::new(frontend.forwarded_routes()),
             },
             died: Box::pin(died(shards, queues.clone(), tasks)),
@@ -294,13 +302,14 @@ async fn follow_leaders(
 }
 
 struct Answers {
+    encryption: crate::base::encryption::Encryption,
     router: Router,
 }
 
 #[tonic::async_trait]
 impl InternalHandler for Answers {
     async fn backup(&self, base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        backup::stream(&self.router, base).await
+        backup::stream(&self.router, base, self.encryption.clone()).await
     }
 
     async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {

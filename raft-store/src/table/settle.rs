@@ -217,7 +217,7 @@ mod tests {
     use crate::{disk::sim::SimDisk, table::memory_table::MemoryTable, table::shelf::Shelf};
 
     fn settler(disk: &SimDisk) -> Settler {
-        Shelf::new(Arc::new(disk.clone())).expect("a folder");
+        Shelf::new(Arc::new(disk.clone()), None).expect("a folder");
         Settler::open(disk, Arc::new(MemoryTable::new(disk))).expect("it opens")
     }
 

@@ -15,8 +15,8 @@ use std::{
 
 use super::sstable::{About, SsTable, Writer};
 use crate::{
-    Error,
-    disk::{Disk, DiskFile},
+    Error, Key,
+    disk::{Disk, DiskFile, encrypted::EncryptedFile},
     planted::{self, Bug},
 };
 
@@ -25,6 +25,7 @@ const NEW: &str = "new-";
 
 pub(crate) struct Shelf {
     disk: Arc<dyn Disk>,
+    key: Option<Key>,
     next_new: AtomicU64,
 }
 
@@ -61,14 +62,22 @@ impl Drop for NewFile {
 }
 
 impl Shelf {
-    pub(crate) fn new(disk: Arc<dyn Disk>) -> Result<Shelf, Error> {
+    pub(crate) fn new(disk: Arc<dyn Disk>, key: Option<Key>) -> Result<Shelf, Error> {
         disk.create_folder(FOLDER).map_err(Error::io(FOLDER))?;
-        Ok(Shelf { disk, next_new: AtomicU64::new(1) })
+        Ok(Shelf { disk, key, next_new: AtomicU64::new(1) })
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        let file = self.disk.open(name)?;
+        Ok(match self.key {
+            Some(key) => Arc::new(EncryptedFile { file, key }),
+            None => file,
+        })
     }
 
     pub(crate) fn new_file(&self) -> io::Result<NewFile> {
         let name = format!("{FOLDER}/{NEW}{}", self.next_new.fetch_add(1, Ordering::Relaxed));
-        let file = self.disk.open(&name)?;
+        let file = self.open(&name)?;
         Ok(NewFile { disk: self.disk.clone(), name, file, is_kept: AtomicBool::new(false) })
     }
 
@@ -126,7 +135,7 @@ impl Shelf {
                 let what = format!("those of checkpoint {} are followed by those of {first}", reached);
                 return Err(Error::RowsLost(what));
             }
-            let file = self.disk.open(&name).map_err(Error::io(name.clone()))?;
+            let file = self.open(&name).map_err(Error::io(name.clone()))?;
             let table = SsTable::open(name.clone(), file)?;
             if (table.about().first, table.about().last) != (first, last) {
                 return Err(Error::Tables(format!("{name}: it has the rows of other checkpoints")));
@@ -163,7 +172,7 @@ mod tests {
     #[test]
     fn what_is_left_over_goes_and_what_is_missing_is_missed() {
         let disk = SimDisk::new(1);
-        let shelf = Shelf::new(Arc::new(disk.clone())).expect("a folder");
+        let shelf = Shelf::new(Arc::new(disk.clone()), None).expect("a folder");
         std::mem::forget(shelf.new_file().expect("a file"));
         for (first, last) in [(1, 4), (5, 5), (6, 6), (5, 6), (7, 7)] {
             put(&shelf, first, last);

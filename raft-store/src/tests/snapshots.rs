@@ -263,3 +263,40 @@ fn the_meta_of_nothing_is_nothing() {
         assert_eq!(built.meta, SnapshotMetaOf::<Types>::default());
     });
 }
+
+#[test]
+fn encrypted_stores_exchange_a_group_and_their_files_show_nothing_of_it() {
+    run(async {
+        let keyed = |key: Option<u8>| crate::Options {
+            key: key.map(|key| crate::Key([key; 32])),
+            ..super::support::options()
+        };
+        let shows = |world: &World, folder: &str| {
+            world.disk.list(folder).unwrap().iter().any(|name| {
+                let file = world.disk.open(&format!("{folder}/{name}")).unwrap();
+                let mut content = vec![0; file.bytes().unwrap() as usize];
+                file.read_at(0, &mut content).unwrap();
+                content.windows(6).any(|part| part == b"SECRET")
+            })
+        };
+        for (here, there) in [(None, Some(1)), (Some(1), Some(2)), (Some(2), None)] {
+            let (first, second, payloads) = (World::new(1), World::new(2), payloads("SECRET", 80));
+            {
+                let (from, to) =
+                    (first.open_with(keyed(here)).unwrap(), second.open_with(keyed(there)).unwrap());
+                let mut group = Group::open(&from, 3).unwrap();
+                for (index, payload) in (0..).zip(&payloads) {
+                    group.append_durably(index, payload).await;
+                }
+                group.apply(0, 80).await.unwrap();
+                let sent = snapshot(&mut group).await;
+                let data = carried(&sent, &to).unwrap();
+                Group::open(&to, 3).unwrap().state.install_snapshot(&sent.meta, data).await.unwrap();
+            }
+            assert_eq!((shows(&first, "log"), shows(&second, "sorted")), (here.is_none(), there.is_none()));
+            let second = second.cut();
+            assert!(second.open_with(keyed(Some(9))).is_err());
+            assert_eq!(rows(&second.open_with(keyed(there)).unwrap(), 3), model(&payloads));
+        }
+    });
+}

@@ -43,6 +43,7 @@ pub(crate) fn options() -> Options {
         cache_bytes: 1 << 20,
         unsafe_tables: true,
         may_lack_end: false,
+        key: None,
     }
 }
 

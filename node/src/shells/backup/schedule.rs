@@ -8,7 +8,7 @@ use tokio::{runtime::Handle, task::spawn_blocking, time::sleep};
 
 use super::{BackupStatus, Cut, file::Header, target::Target};
 use crate::{
-    base::config,
+    base::{config, encryption::Encryption},
     shells::{cluster::CLUSTER_SHARD, router::Router},
 };
 
@@ -55,10 +55,11 @@ pub async fn keep_making(router: Router, config: config::Backup, mut target: Tar
 }
 
 /// Makes one of them now.
-pub async fn make_now(router: Router, config: config::Backup) -> Result<()> {
+pub async fn make_now(router: Router, config: config::Backup, encryption: Encryption) -> Result<()> {
     ensure!(!config.target.is_empty(), "set `backup.target`, or run `everlog backup create`");
     crate::shells::audit::note(&router, "Backup", String::new()).await;
-    spawn_blocking(move || make(&router, &config, &mut Target::new(&config.target)?, true)).await?
+    spawn_blocking(move || make(&router, &config, &mut Target::new(&config.target, &encryption)?, true))
+        .await?
 }
 
 fn make(router: &Router, config: &config::Backup, target: &mut Target, is_wanted: bool) -> Result<()> {
@@ -76,7 +77,7 @@ fn make(router: &Router, config: &config::Backup, target: &mut Target, is_wanted
     expire(target, &ours, config.keep)?;
     let base = newest.filter(|(_, chain)| *chain <= config.increments_max).map(|(header, _)| header);
     let (cut, _turn) = Handle::current().block_on(Cut::make(router, base))?;
-    let header = target.save(|file| Ok(cut.write(file)?))?.header;
+    let header = target.save(|file| Ok(cut.write(file, &target.encryption)?))?.header;
     tracing::info!(name = header.name(), base = header.base, "a backup was made");
     router.backups().set_newest(Some(&header));
     router.backups().status().error = None;

@@ -17,7 +17,11 @@ use bytes::{Buf as _, Bytes};
 use object_store::{ObjectStore, ObjectStoreExt as _, buffered::BufWriter, path::Path as Key};
 use tokio::{io::AsyncWriteExt as _, runtime::Handle};
 
-use super::file::{self, Header, PREFIX, Reader, SUFFIX, Summary};
+use super::{
+    file::{self, Header, PREFIX, Reader, SUFFIX, Summary},
+    sealed,
+};
+use crate::base::encryption::Encryption;
 
 const PARTIAL: &str = ".partial";
 /// A partial file that has not grown for so long was left by a process that died.
@@ -32,6 +36,7 @@ const PARTS_MAX: u64 = 9_000;
 
 pub struct Target {
     medium: Medium,
+    pub(super) encryption: Encryption,
     /// By name. A backup never changes.
     headers: BTreeMap<String, Header>,
 }
@@ -43,7 +48,7 @@ enum Medium {
 
 impl Target {
     /// `location` is a path, or a URL such as `s3://bucket/folder`.
-    pub fn new(location: &str) -> Result<Target> {
+    pub fn new(location: &str, encryption: &Encryption) -> Result<Target> {
         let medium = if location.contains("://") {
             crate::base::tls::prepare();
             let variables =
@@ -58,16 +63,16 @@ impl Target {
         } else {
             Medium::Folder(location.into())
         };
-        Ok(Target { medium, headers: BTreeMap::new() })
+        Ok(Target { medium, encryption: encryption.clone(), headers: BTreeMap::new() })
     }
 
     /// The same for a location that may be that of one backup, whose name is then returned.
-    pub fn of_source(location: &str) -> Result<(Target, Option<String>)> {
+    pub fn of_source(location: &str, encryption: &Encryption) -> Result<(Target, Option<String>)> {
         if !location.ends_with(SUFFIX) && !Path::new(location).is_file() {
-            return Ok((Target::new(location)?, None));
+            return Ok((Target::new(location, encryption)?, None));
         }
         let (folder, name) = location.rsplit_once('/').unwrap_or((".", location));
-        Ok((Target::new(&format!("{folder}/"))?, Some(name.to_owned())))
+        Ok((Target::new(&format!("{folder}/"), encryption)?, Some(name.to_owned())))
     }
 
     /// Keeps a backup, which `write` provides. Only the owner may read its file.
@@ -75,7 +80,7 @@ impl Target {
         let fill = |file: &mut File| {
             write(file)?;
             io::Seek::rewind(file)?;
-            file::verify(file)
+            file::verify(sealed::reader(file, &self.encryption).context("the backup cannot be checked")?)
         };
         match &self.medium {
             Medium::Folder(folder) => {
@@ -134,7 +139,9 @@ impl Target {
                 }
             }
         };
-        opened().with_context(|| format!("{name} cannot be read"))
+        opened()
+            .and_then(|file| sealed::reader(file, &self.encryption))
+            .with_context(|| format!("{name} cannot be read"))
     }
 
     pub fn header(&mut self, name: &str) -> Result<Header> {

@@ -21,7 +21,11 @@ fn two_starts() -> Entry {
     for line in ["hold", "start sound", "start broken"] {
         story.tell(line);
     }
-    Entry { at: Time(5), parts: story.held().flat_map(|entry| entry.parts.clone()).collect() }
+    Entry {
+        at: Time(5),
+        acts: Vec::new(),
+        parts: story.held().flat_map(|entry| entry.parts.clone()).collect(),
+    }
 }
 
 fn last_change(entry: &mut Entry) -> &mut Change {

@@ -1,0 +1,95 @@
+//! The key of an encrypted data folder. It lies in the folder, wrapped by a master key.
+//!
+//! A key that is missing or wrong stops the node before it opens the store, where it would look like damage.
+
+use std::{
+    fs,
+    io::{ErrorKind, Write as _},
+    path::Path,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use everlog_raft_store::Key;
+
+use crate::base::{
+    config::Config,
+    encryption::{self, Encryption},
+};
+
+const FILE: &str = "data-key";
+const FILE_READ_EVERY: Duration = Duration::from_secs(5);
+const COMMAND_RUN_EVERY: Duration = Duration::from_secs(300);
+
+/// The folder's key, which is made if the folder is new. From now on the first master key wraps it.
+pub(super) async fn unlock(config: &Config) -> Result<Option<Key>> {
+    let (folder, encryption) = (config.data_dir.clone(), config.encryption.clone());
+    let key = tokio::task::spawn_blocking(move || unlock_with(&folder, &encryption.keys()?)).await?;
+    key.with_context(|| format!("the data folder {} cannot be unlocked", config.data_dir.display()))
+}
+
+/// Follows the changes of the master keys, for ever.
+pub async fn keep_wrapped(config: Config) {
+    if config.encryption == Encryption::default() {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(if config.encryption.key_file.is_empty() {
+            COMMAND_RUN_EVERY
+        } else {
+            FILE_READ_EVERY
+        })
+        .await;
+        if let Err(error) = unlock(&config).await {
+            tracing::error!("the next start would fail: {error:#}");
+        }
+    }
+}
+
+fn unlock_with(folder: &Path, masters: &[Key]) -> Result<Option<Key>> {
+    let key = match fs::read(folder.join(FILE)) {
+        Ok(wrapped) => {
+            let key = encryption::unwrap(masters, &wrapped)?;
+            if encryption::unwrap(&masters[..1], &wrapped).is_ok() {
+                return Ok(Some(key));
+            }
+            key
+        }
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+        Err(_) if masters.is_empty() => return Ok(None),
+        Err(_) => {
+            ensure!(
+                !folder.join("log").try_exists()?,
+                "it has data and no file `{FILE}`. Encryption begins with an empty folder: replace the node, or restore a backup"
+            );
+            Key(rand::random())
+        }
+    };
+    let mut new = tempfile::Builder::new().prefix(FILE).tempfile_in(folder)?;
+    new.write_all(&encryption::wrap(&masters[0], &key)?)?;
+    new.as_file().sync_all()?;
+    new.persist(folder.join(FILE))?;
+    fs::File::open(folder)?.sync_all()?;
+    tracing::info!("the first master key now protects the data folder");
+    Ok(Some(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_keeps_its_key_while_master_keys_change() {
+        let (folder, old, new) = (tempfile::tempdir().unwrap(), Key([1; 32]), Key([2; 32]));
+        let unlock = |masters: &[Key]| unlock_with(folder.path(), masters).map(|key| key.map(|key| key.0));
+        assert_eq!(unlock(&[]).unwrap(), None);
+        let key = unlock(&[old]).unwrap().expect("it is made");
+        assert!(unlock(&[]).is_err() && unlock(&[new]).is_err());
+        assert_eq!([unlock(&[new, old]).unwrap(), unlock(&[new]).unwrap()], [Some(key); 2]);
+        assert!(unlock(&[old]).is_err());
+
+        fs::create_dir(folder.path().join("log")).unwrap();
+        fs::remove_file(folder.path().join(FILE)).unwrap();
+        assert!(unlock(&[new]).is_err(), "data gets no second key");
+    }
+}

@@ -1,0 +1,107 @@
+//! A file that is encrypted page by page. Only its last page may be short.
+//!
+//! A write replaces whole pages, so a power cut may damage bytes beside it. That suits sorted tables, which count only
+//! when they are whole, and not the log.
+
+use std::{io, sync::Arc};
+
+use super::DiskFile;
+use crate::Key;
+
+const STORED_BYTES: u64 = 4_096;
+const OVERHEAD_BYTES: u64 = Key::OVERHEAD_BYTES as u64;
+const PAGE_BYTES: u64 = STORED_BYTES - OVERHEAD_BYTES;
+
+pub(crate) struct EncryptedFile {
+    pub(crate) file: Arc<dyn DiskFile>,
+    pub(crate) key: Key,
+}
+
+impl EncryptedFile {
+    /// The content of pages that follow each other. It ends before a damaged one, so readers find the file too short.
+    fn pages(&self, first: u64, count: u64) -> io::Result<Vec<u8>> {
+        let mut stored = vec![0; (count * STORED_BYTES) as usize];
+        let read = self.file.read_at(first * STORED_BYTES, &mut stored)?;
+        let pages = (first..).zip(stored[..read].chunks(STORED_BYTES as usize));
+        Ok(pages
+            .map_while(|(number, page)| self.key.open(&number.to_le_bytes(), page))
+            .collect::<Vec<_>>()
+            .concat())
+    }
+
+    /// The part of a page before an offset.
+    fn before(&self, offset: u64) -> io::Result<Vec<u8>> {
+        let page = self.pages(offset / PAGE_BYTES, 1)?;
+        let before = page.get(..(offset % PAGE_BYTES) as usize);
+        before.map(Vec::from).ok_or_else(|| io::Error::other("an encrypted file cannot have a gap"))
+    }
+
+    /// Returns where the pages end on the disk.
+    fn write_pages(&self, first: u64, content: &[u8]) -> io::Result<u64> {
+        let mut stored = Vec::new();
+        for (number, page) in (first..).zip(content.chunks(PAGE_BYTES as usize)) {
+            stored.extend(self.key.seal(&number.to_le_bytes(), page)?);
+        }
+        self.file.write_at(first * STORED_BYTES, &stored)?;
+        Ok(first * STORED_BYTES + stored.len() as u64)
+    }
+}
+
+impl DiskFile for EncryptedFile {
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let end = offset + bytes.len() as u64;
+        let last = self.pages(end / PAGE_BYTES, 1)?;
+        let after = last.get((end % PAGE_BYTES) as usize..).unwrap_or_default();
+        self.write_pages(offset / PAGE_BYTES, &[&self.before(offset)?, bytes, after].concat()).map(drop)
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let skipped = offset % PAGE_BYTES;
+        let pages = self.pages(offset / PAGE_BYTES, (skipped + buffer.len() as u64).div_ceil(PAGE_BYTES))?;
+        io::Read::read(&mut pages.get(skipped as usize..).unwrap_or_default(), buffer)
+    }
+
+    fn bytes(&self) -> io::Result<u64> {
+        let stored = self.file.bytes()?;
+        Ok(stored / STORED_BYTES * PAGE_BYTES + (stored % STORED_BYTES).saturating_sub(OVERHEAD_BYTES))
+    }
+
+    /// It cannot make the file longer.
+    fn set_bytes(&self, bytes: u64) -> io::Result<()> {
+        self.file.set_bytes(self.write_pages(bytes / PAGE_BYTES, &self.before(bytes)?)?)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+    use super::*;
+    use crate::disk::{Disk as _, OsDisk};
+
+    #[test]
+    fn it_behaves_as_a_plain_file() {
+        let (folder, mut chance) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(1));
+        let disk = OsDisk::open(folder.path()).unwrap();
+        let plain = disk.open("plain").unwrap();
+        let encrypted = EncryptedFile { file: disk.open("encrypted").unwrap(), key: Key([1; 32]) };
+        // At the edges of pages, and beside them.
+        let mut near_edge =
+            || (chance.random_range(0..8) * PAGE_BYTES / 2 + chance.random_range(0..3)).saturating_sub(1);
+        for step in 0..2_000 {
+            let (at, count, from) =
+                (near_edge().min(plain.bytes().unwrap()), near_edge() as usize, near_edge());
+            let [expected, found] = [&*plain, &encrypted].map(|file| {
+                if step % 3 == 0 { file.set_bytes(at) } else { file.write_at(at, &vec![step as u8; count]) }
+                    .unwrap();
+                let mut buffer = vec![0; 2 * count];
+                (file.bytes().unwrap(), file.read_at(from, &mut buffer).unwrap(), buffer)
+            });
+            assert!(expected == found, "step {step}");
+        }
+    }
+}
