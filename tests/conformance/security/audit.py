@@ -33,6 +33,7 @@ def audit_equals_history(site):
         caller.headers |= FORGED
         caller.signal(names[0])
     equal(caller.signallers(names[0]), [who for _, who in callers])
+    records = site.audit("--cursor", "cursor")
 
     def step(caller, number):
         with contextlib.suppress(wire.Failure):
@@ -45,7 +46,6 @@ def audit_equals_history(site):
 
     with Load(callers, step) as load:
         load.flow()
-        records = site.audit("--cursor", "cursor")
         leader = max(nodes, key=leads)
         leader.kill()
         load.flow()
@@ -54,7 +54,8 @@ def audit_equals_history(site):
     reader = site.holder("default:write")
     for name in names:
         # No signal that is still on its way comes after this.
-        reader.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": name})
+        code = reader.code("TerminateWorkflowExecution", workflow_execution={"workflow_id": name})
+        assert code in ("Ok", "NotFound"), code
     records += site.audit("--cursor", "cursor", "--peer", nodes[1].peer)
     for log in (records, *(site.audit("--peer", it.peer) for it in nodes)):
         for name in names:

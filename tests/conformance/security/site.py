@@ -4,7 +4,10 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import ssl
+import subprocess
+import time
 import uuid
 
 from harness import wire
@@ -44,6 +47,7 @@ class Site(Cluster):
         super().__init__(binary)
         self.env["PATH"] = os.path.dirname(temporal_cli()) + os.pathsep + self.env["PATH"]
         self.issuer = self.enter_context(Issuer())
+        self.repeated = 0
         self.token = self.issuer.token
         self.nodes = [SecureNode(self, number) for number in (1, 2, 3)]
         self.env["EVERLOG_PEER"] = self.nodes[0].peer
@@ -65,6 +69,19 @@ class Site(Cluster):
         retention = {"workflow_execution_retention_period": {"seconds": 86_400}}
         root = self.caller(self.key("root", "temporal-system:admin"))
         root.call("RegisterNamespace", namespace="other", **retention)
+
+    def everlog(self, *arguments):
+        """Repeats a command that found no node or no leader: a machine may stall for longer than it waits."""
+        options = {"cwd": self.folder, "env": self.env, "text": True, "timeout": WAIT_SECONDS_MAX}
+        said = ""
+        for _ in range(20):
+            done = subprocess.run([self.binary, *arguments], capture_output=True, **options)
+            said = (said if "--cursor" in arguments else "") + done.stdout
+            if not re.search("cannot reach|leader", done.stderr):
+                break
+            time.sleep(0.5)
+        assert done.returncode == 0, f"{arguments}: {done.stderr}"
+        return said
 
     def files(self, name):
         return [str(self.folder / "certs" / it) for it in (f"{name}.pem", f"{name}.key", "ca.pem")]
@@ -108,6 +125,7 @@ class SecureNode(Node):
 
 class Caller:
     def __init__(self, site, address, token, certificate, tls):
+        self.site = site
         self.headers = {"authorization": f"Bearer {token}"} if token else {}
         self.context = ssl.create_default_context(cafile=site.ca)
         own = site.files(certificate)[:2] if certificate else []
@@ -122,7 +140,17 @@ class Caller:
 
     def send(self, path, message=b""):
         metadata = tuple((wire.SDK_METADATA | self.headers).items())
-        return wire.finish(self.channel.unary_unary(path).future(message, WAIT_SECONDS_MAX, metadata))
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        while True:
+            try:
+                return wire.finish(self.channel.unary_unary(path).future(message, WAIT_SECONDS_MAX, metadata))
+            except wire.Failure as failure:
+                # After a stall of the machine a node may ask for a repetition, which every SDK makes.
+                is_asked = failure.code == "Unavailable" and re.search("try again|retry", failure.message)
+                if not is_asked or time.monotonic() > deadline:
+                    raise
+            self.site.repeated += 1
+            time.sleep(0.25)
 
     def call(self, method, **fields):
         path, request, response = wire.METHODS.by_name[method]

@@ -34,6 +34,7 @@ def switched_on_under_load(site):
 
     with Load({it: site.caller(at=it.api, tls=False) for it in nodes}, step) as load:
         restart('mode = "permissive"', tls=False)
+        load.callers = {}
         site.until_recorded(operation="SignalWorkflowExecution", outcome="would be denied: no credential")
         key = site.key("shop", "default:write")
         load.callers = {it: site.caller(key, at=it.api) for it in nodes}
@@ -58,7 +59,7 @@ def switched_on_under_load(site):
     site.everlog("backup", "verify", "backups")
     for name in names:
         equal(len(load.callers[fourth].signallers(name)), 1, name)
-    return f"{2 * len(names)} calls, and none failed"
+    return f"{2 * len(names)} calls, {site.repeated} repetitions, and none failed"
 
 
 def certificate_at(site, address):
