@@ -193,6 +193,7 @@ fn a_node_that_joins_replaces_a_dead_one_of_its_name_or_address() {
               node 1 at Voter
               node 2 at Voter
               node 3 at Voter
+              3 replicas on [{1, 2, 3}, {1, 2, 3}]
             enroll 1 nodes
             "n3" joins at 10.0.0.9:7234, alive are [1, 2, 3]
               FailedPrecondition("node 3 has the name n3, and is alive at 10.0.0.3:7234")
@@ -201,11 +202,13 @@ fn a_node_that_joins_replaces_a_dead_one_of_its_name_or_address() {
             "n3" joins at 10.0.0.9:7234, alive are [1, 2]
               node 3 at Leaving
               node 4 at Learner
+              3 replicas on [{1, 2, 4}, {1, 2, 4}]
             "other" joins at 10.0.0.9:7234, alive are [1, 2]
               node 4 at Leaving
               node 5 at Learner
+              3 replicas on [{1, 2, 5}, {1, 2, 5}]
             "" joins at 10.0.0.8:7234, alive are [1, 2]
-              InvalidArgument("a node's name and addresses have 1 to 300 bytes")
+              InvalidArgument("a node's name, zone and addresses have 1 to 300 bytes")
             "n8" joins at 10.0.0.8:7234, alive are [1, 2]
               FailedPrecondition("node n8 reads feature level 0, the cluster writes 1: upgrade the node first")
             node 1 is n1 at 10.0.0.1:7234
@@ -253,6 +256,7 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               node 1 at Voter
               node 2 at Voter
               node 3 at Voter
+              3 replicas on [{1, 2, 3}, {1, 2, 3}]
             Drain { node: 1, live: [1, 2] }
               FailedPrecondition("without node 1, 1 of 3 voters would be in service, which is no majority")
             Drain { node: 1, live: [1, 2, 3] }
@@ -268,6 +272,7 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
             Remove { node: 3, live: [1, 2] }
               node 3 at Leaving
+              3 replicas on [{1, 2}, {1, 2}]
             Remove { node: 3, live: [] }
             Left { node: 3 }
               node 3 at Removed
@@ -275,10 +280,12 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               FailedPrecondition("node 3 was removed from the cluster")
             "n3" joins at 10.0.0.3:7234, alive are [1, 2]
               node 4 at Learner
+              3 replicas on [{1, 2, 4}, {1, 2, 4}]
             Drain { node: 4, live: [1, 2, 4] }
               FailedPrecondition("node 4 is joining or leaving, and cannot be drained")
             Remove { node: 2, live: [1, 2, 4] }
               node 2 at Leaving
+              3 replicas on [{1, 4}, {1, 4}]
             Remove { node: 1, live: [1, 2, 4] }
               FailedPrecondition("node 1 is the last voter")
             Promote { node: 4 }
@@ -287,13 +294,14 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               NotFound("node 5 is no member of the cluster")
             Remove { node: 1, live: [1, 2, 4] }
               node 1 at Leaving
+              3 replicas on [{4}, {4}]
             RaiseFeatureLevel { level: 1 }
             RaiseFeatureLevel { level: 2 }
               FailedPrecondition("this build knows feature levels up to 1")
-            AssignSlots { first: 4032, last: 4095, shard: 2 }
-              SlotsAssigned { first: 4032, last: 4095, shard: 2 }
-            AssignSlots { first: 4032, last: 4096, shard: 2 }
-              InvalidArgument("slots 4032 to 4096 are no range below 4096")
+            SetReplicas { replicas: 5 }
+              5 replicas on [{4}, {4}]
+            SetReplicas { replicas: 2 }
+              InvalidArgument("a shard has 3 or 5 replicas")
         "#]],
     );
 }
