@@ -189,6 +189,9 @@ impl Frontend {
                     Ok(attempt) => {
                         Ok(audit::on_behalf(attempt, next.run(Request::from_parts(head, body))).await)
                     }
+                    Err(status) if status.code() == tonic::Code::Unavailable => {
+                        Err((::http::StatusCode::SERVICE_UNAVAILABLE, status.message().to_owned()))
+                    }
                     Err(status) => Err((::http::StatusCode::FORBIDDEN, status.message().to_owned())),
                 }
             }

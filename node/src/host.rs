@@ -421,7 +421,7 @@ async fn open(
     loop {
         let may_lack_end = has_others && folder.recovering().is_some();
         let opened = async {
-            let store = Arc::new(open_store(config, may_lack_end).await?);
+            let store = Arc::new(open_store(config, folder, may_lack_end).await?);
             let groups =
                 Groups::start(config.node_id, &config.raft, &store, machine.clone(), peers, metrics).await?;
             anyhow::Ok((store, groups))
@@ -481,10 +481,15 @@ fn damaged(error: &anyhow::Error, folder: &Path) -> String {
 }
 
 /// Opens the store on a thread that may block: after a kill the tables' file takes seconds.
-pub(crate) async fn open_store(config: &Config, may_lack_end: bool) -> anyhow::Result<Store> {
+pub(crate) async fn open_store(
+    config: &Config,
+    folder: &Folder,
+    may_lack_end: bool,
+) -> anyhow::Result<Store> {
+    let key = data_key::of_folder(config, folder).await?;
     let (folder, mut options) = (config.data_dir.clone(), config.store.options());
     options.may_lack_end |= may_lack_end;
-    options.key = data_key::unlock(config).await?;
+    options.key = key;
     match tokio::task::spawn_blocking(move || Store::open(&folder, options)).await? {
         Err(error) if error.is_full() => Err(no_room(&error.to_string(), &config.data_dir)),
         Err(error @ everlog_raft_store::Error::NotWrittenThrough(_)) => anyhow::bail!(

@@ -38,7 +38,7 @@ pub struct Call {
     /// Another node sent it here. It is answered here or nowhere.
     pub forwarded: bool,
     /// The connection of a client.
-    pub connection: Option<Arc<()>>,
+    pub connection: Option<std::sync::Weak<()>>,
 }
 
 /// A call that was admitted to a namespace.

@@ -39,7 +39,14 @@ impl Encryption {
     pub fn keys(&self) -> Result<Vec<Key>> {
         let text = match (self.key_file.as_str(), self.key_command.as_str()) {
             ("", "") => return Ok(Vec::new()),
-            (file, "") => fs::read(file).with_context(|| format!("the key file {file} cannot be read"))?,
+            (file, "") => {
+                let text = fs::read(file).with_context(|| format!("the key file {file} cannot be read"))?;
+                // A key must not be lost in a power cut that its data survives. A read-only mount may refuse this.
+                for path in fs::canonicalize(file).iter().flat_map(|path| path.ancestors().take(2)) {
+                    let _ = fs::File::open(path).and_then(|it| it.sync_all());
+                }
+                text
+            }
             (file, command) => {
                 ensure!(file.is_empty(), "set `encryption.key_file` or `encryption.key_command`, not both");
                 let output = Command::new("sh").args(["-c", command]).stderr(Stdio::inherit()).output();

@@ -38,8 +38,8 @@ pub struct Remote {
     pub address: Option<SocketAddr>,
     /// Of its certificate, which was verified.
     pub names: Arc<[String]>,
-    /// It lives as long as the connection.
-    pub connection: Arc<()>,
+    /// It lives until the connection ends, or is asked to.
+    pub connection: std::sync::Weak<()>,
 }
 
 impl Remote {

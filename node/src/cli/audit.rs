@@ -14,11 +14,13 @@ use serde_json::json;
 
 use super::{cluster::request, complain, operator::AnyNode, server::runtime};
 use crate::shells::{
-    audit::AuditCursor,
+    audit::{AuditCursor, PAGE_RECORDS},
     messages::{NodeMessage, NodeReply},
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A shard may be between two leaders.
+const FAILURES_MAX: u32 = 10;
 /// The facility "log audit" at the level "informational" (RFC 5424, 6.2.1).
 const SYSLOG_PRIORITY: u8 = 13 * 8 + 6;
 
@@ -52,16 +54,19 @@ pub(super) fn run(options: Options) -> Result<()> {
     };
     let mut syslog =
         options.syslog.map(TcpStream::connect).transpose().context("the syslog server cannot be reached")?;
+    let mut failures = 0;
     loop {
         let records = match runtime
             .block_on(request(&address, NodeMessage::Audit { shard: None, cursor: cursor.clone() }))
         {
             Ok(NodeReply::Audit(records)) => records,
             Ok(_) => bail!("the node is of another release"),
-            Err(error) if !options.follow => return Err(error),
+            Err(error) if !options.follow && failures == FAILURES_MAX => return Err(error),
             Err(error) => {
                 complain(&format!("{error:#}"));
-                Vec::new()
+                failures += 1;
+                std::thread::sleep(LOOK_EVERY);
+                continue;
             }
         };
         for record in
@@ -75,14 +80,15 @@ pub(super) fn run(options: Options) -> Result<()> {
             }
         }
         cursor.read.extend(records.iter().map(|record| (record.slot, record.at)));
-        match (records.is_empty(), &options.cursor) {
-            (true, _) if !options.follow => return Ok(()),
-            (true, _) => std::thread::sleep(LOOK_EVERY),
-            (false, None) => {}
-            (false, Some(path)) => {
-                std::fs::write(path.with_added_extension("new"), serde_json::to_vec(&cursor)?)?;
-                std::fs::rename(path.with_added_extension("new"), path)?;
+        if let Some(path) = options.cursor.as_ref().filter(|_| !records.is_empty()) {
+            std::fs::write(path.with_added_extension("new"), serde_json::to_vec(&cursor)?)?;
+            std::fs::rename(path.with_added_extension("new"), path)?;
+        }
+        if records.len() < PAGE_RECORDS {
+            if !options.follow {
+                return Ok(());
             }
+            std::thread::sleep(LOOK_EVERY);
         }
     }
 }

@@ -85,7 +85,7 @@ fn create(target: &str, keys: &Encryption, is_incremental: bool, address: &str) 
     }
     let mut target = Target::new(target, keys)?;
     let newest = if is_incremental { target.of_cluster(&status.cluster_id)?.pop() } else { None };
-    let base = serde_json::to_string(&newest.filter(|newest| target.chain(&newest.name()).is_ok()))?;
+    let base = serde_json::to_string(&newest.filter(|newest| target.can_build_on(newest)))?;
     target.save(|file| fetch(address, base, file)).map(|summary| tell("is written", &[summary]))
 }
 

@@ -93,6 +93,8 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             stop.await;
             tell_systemd(NotifyState::Stopping);
         };
+        // A cluster must not admit a node that cannot start.
+        config.encryption.keys()?;
         let mut stop = std::pin::pin!(stop);
         tokio::select! {
             biased;

@@ -97,6 +97,9 @@ struct Identity {
     refounding: bool,
     /// The feature level that the cluster writes, as far as this node has heard.
     feature_level: u32,
+    /// Of the data key, if the folder is encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key_hash: Option<u64>,
 }
 
 /// What is asked of an identity file before anything else.
@@ -226,6 +229,18 @@ impl Folder {
 
     pub fn feature_level(&self) -> u32 {
         self.identity().feature_level
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.identity().key_hash.is_some()
+    }
+
+    /// Whether this is the hash of the folder's data key. The first key stays.
+    pub fn takes_key(&self, hash: Option<u64>) -> Result<bool, Error> {
+        if hash.is_some() && !self.is_encrypted() {
+            self.change(|it| it.key_hash = hash)?;
+        }
+        Ok(self.identity().key_hash == hash)
     }
 
     /// Remembers the level that the cluster writes. An error if this build cannot read it.
@@ -513,6 +528,7 @@ mod tests {
         };
         let identity = Identity {
             feature_level: 1,
+            key_hash: None,
             version: FORM,
             node_id: 2,
             cluster_id: Some("cluster".to_owned()),

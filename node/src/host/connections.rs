@@ -290,6 +290,8 @@ where
 
     async fn run(self, socket: Box<dyn Stream>, remote: Remote, from: SocketAddr) {
         let Self { http, answer, places, mut stop, age, .. } = self;
+        let welcome = Arc::new(());
+        let remote = Remote { connection: Arc::downgrade(&welcome), ..remote };
         let answer = move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(remote.clone());
             answer(request)
@@ -306,6 +308,7 @@ where
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
             () = is_over => {
+                drop(welcome);
                 connection.as_mut().graceful_shutdown();
                 // A caller that does not heed it must not keep its place, or the roles of its certificate.
                 timeout(CLOSING_TIMEOUT, connection).await.unwrap_or(Ok(()))

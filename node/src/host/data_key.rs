@@ -11,18 +11,34 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use everlog_raft_store::Key;
+use ring::digest::{SHA256, digest};
 
 use crate::base::{
     config::Config,
     encryption::{self, Encryption},
 };
 
+use crate::consensus::folder::Folder;
+
 const FILE: &str = "data-key";
 const FILE_READ_EVERY: Duration = Duration::from_secs(5);
 const COMMAND_RUN_EVERY: Duration = Duration::from_secs(300);
 
-/// The folder's key, which is made if the folder is new. From now on the first master key wraps it.
-pub(super) async fn unlock(config: &Config) -> Result<Option<Key>> {
+/// The folder's key, which is made if the folder is new.
+pub(super) async fn of_folder(config: &Config, folder: &Folder) -> Result<Option<Key>> {
+    let key = unlock(config).await?;
+    let hash =
+        key.and_then(|key| digest(&SHA256, &key.0).as_ref().first_chunk().copied()).map(u64::from_le_bytes);
+    ensure!(
+        folder.takes_key(hash)?,
+        "the data folder {} is encrypted, and its file `{FILE}` is missing or another folder's",
+        folder.path().display()
+    );
+    Ok(key)
+}
+
+/// From now on the first master key wraps it.
+async fn unlock(config: &Config) -> Result<Option<Key>> {
     let (folder, encryption) = (config.data_dir.clone(), config.encryption.clone());
     let key = tokio::task::spawn_blocking(move || unlock_with(&folder, &encryption.keys()?)).await?;
     key.with_context(|| format!("the data folder {} cannot be unlocked", config.data_dir.display()))

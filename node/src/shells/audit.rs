@@ -14,7 +14,7 @@ use everlog_engine::base::{
 };
 use everlog_raft_store::Payload;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::shells::{
     barrier,
@@ -23,7 +23,9 @@ use crate::shells::{
     router::Router,
 };
 
-const PAGE_RECORDS: usize = 1_000;
+const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A page with fewer has all that there were.
+pub const PAGE_RECORDS: usize = 1_000;
 /// Strangers must not fill the disks. A node records so many refusals at once, and so many a second in the long run.
 const REFUSALS_BURST: usize = 5_000;
 const REFUSALS_PER_SECOND: usize = 10;
@@ -80,8 +82,8 @@ pub async fn note(router: &Router, operation: &str, subject: String) {
     let Some(attempt) = crate::base::audit::attempt() else { return };
     let act = Act { operation: operation.to_owned(), subject, ..attempt.act }.decided(false, None);
     // An operator must be able to act also while shard 0 cannot write.
-    if Box::pin(messages::send(router, CLUSTER_SHARD, NodeMessage::Record(vec![act.clone()]))).await.is_err()
-    {
+    let written = Box::pin(messages::send(router, CLUSTER_SHARD, NodeMessage::Record(vec![act.clone()])));
+    if !matches!(timeout(NOTE_TIMEOUT, written).await, Ok(Ok(_))) {
         router.unrecorded().lock().acts.push_back(act);
     }
 }

@@ -1,8 +1,13 @@
 //! How much a namespace stores, for its quota. Each measurement reads the states of all its runs.
 
+use std::time::Duration;
+
 use everlog_engine::{
-    base::{reject::Reject, rows},
-    runs::execution::Execution,
+    base::{
+        reject::Reject,
+        rows::{self, Kind},
+    },
+    runs::{execution::Execution, standalone},
 };
 
 use crate::shells::{
@@ -11,12 +16,16 @@ use crate::shells::{
     router::Router,
 };
 
-/// The states and histories of its workflows, open and closed: one replica, before compression.
+const SHARD_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The states and histories of its subjects, open and closed: one replica, before compression.
 pub async fn stored_bytes(router: &Router, namespace_id: &str) -> Result<u64, Reject> {
     let mut all = 0;
     for shard in router.shards() {
         let question = NodeMessage::StoredBytes { shard, namespace_id: namespace_id.to_owned() };
-        let NodeReply::StoredBytes(bytes) = messages::send(router, shard, question).await? else {
+        let NodeReply::StoredBytes(bytes) =
+            messages::send_within(router, shard, question, SHARD_TIMEOUT).await?
+        else {
             return Err(misfit());
         };
         all += bytes;
@@ -28,15 +37,17 @@ pub async fn stored_here(router: &Router, shard: u16, namespace_id: String) -> R
     barrier::committed_here(router, shard).await?;
     let router = router.clone();
     let sum = tokio::task::spawn_blocking(move || {
-        let states = router.register().slots(shard).iter().flat_map(|slot| {
-            let from = rows::executions_of_namespace(*slot, &namespace_id);
-            let to = rows::end_of(&from);
-            router.tables().scan(from, to)
+        let starts = router.register().slots(shard).iter().flat_map(|slot| {
+            let starts = [Kind::Execution, Kind::Schedule]
+                .map(|kind| rows::namespace_start(*slot, kind, &namespace_id));
+            starts.into_iter().chain(standalone::rows::namespace_starts(*slot, &namespace_id))
         });
-        let size = |state: &[u8]| {
-            state.len() as u64 + Execution::decode(state).map_or(0, |run| run.history_bytes.unsigned_abs())
+        let states = starts.flat_map(|start| router.tables().scan(start.clone(), rows::end_of(&start)));
+        let size = |key: &[u8], state: &[u8]| {
+            let run = rows::is_execution(key).then(|| Execution::decode(state).ok()).flatten();
+            state.len() as u64 + run.map_or(0, |run| run.history_bytes.unsigned_abs())
         };
-        states.map(|(_, state)| size(&state.to_bytes())).sum()
+        states.map(|(key, state)| size(&key, &state.to_bytes())).sum()
     });
     sum.await.map_err(|error| Reject::Internal(error.to_string()))
 }

@@ -35,6 +35,7 @@ def encrypted_at_rest(site):
     old, new = (base64.b64encode(os.urandom(32)) for _ in range(2))
     use(old)
     del site.nodes[1:]
+    site.env = {name: it for name, it in site.env.items() if not name.startswith("EVERLOG_TLS")}
     (node,) = site.form("bootstrap_expect=1", "encryption.key_file=keys")
     node.start_workflow(SECRET, input={"payloads": [{"data": SECRET.encode()}]})
     site.everlog("backup", "create", "backups", "--key-file", "keys")
@@ -43,6 +44,7 @@ def encrypted_at_rest(site):
     wrapped = (node.data / "data-key").read_bytes()
     use(new, old)
     until(lambda: (node.data / "data-key").read_bytes() == wrapped, False, "the change of the master key")
+    assert " rows " in site.everlog("backup", "create", "backups", "--incremental", "--key-file", "keys")
     node.kill()
     use(old)
     assert "none of the master keys" in site.everlog("server", *node.options(), code=1)

@@ -70,18 +70,18 @@ class Site(Cluster):
         root = self.caller(self.key("root", "temporal-system:admin"))
         root.call("RegisterNamespace", namespace="other", **retention)
 
-    def everlog(self, *arguments):
+    def everlog(self, *arguments, code=0):
         """Repeats a command that found no node or no leader: a machine may stall for longer than it waits."""
         options = {"cwd": self.folder, "env": self.env, "text": True, "timeout": WAIT_SECONDS_MAX}
         said = ""
         for _ in range(20):
             done = subprocess.run([self.binary, *arguments], capture_output=True, **options)
             said = (said if "--cursor" in arguments else "") + done.stdout
-            if not re.search("cannot reach|leader", done.stderr):
+            if done.returncode == code == 0 or not re.search("cannot reach|leader", done.stderr):
                 break
             time.sleep(0.5)
-        assert done.returncode == 0, f"{arguments}: {done.stderr}"
-        return said
+        assert done.returncode == code, f"{arguments}: {done.stderr}"
+        return done.stderr if code else said
 
     def files(self, name):
         return [str(self.folder / "certs" / it) for it in (f"{name}.pem", f"{name}.key", "ca.pem")]

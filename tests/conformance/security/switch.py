@@ -34,7 +34,6 @@ def switched_on_under_load(site):
 
     with Load({it: site.caller(at=it.api, tls=False) for it in nodes}, step) as load:
         restart('mode = "permissive"', tls=False)
-        load.callers = {}
         site.until_recorded(operation="SignalWorkflowExecution", outcome="would be denied: no credential")
         key = site.key("shop", "default:write")
         load.callers = {it: site.caller(key, at=it.api) for it in nodes}

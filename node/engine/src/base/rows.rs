@@ -236,9 +236,9 @@ pub fn executions_start(workflow: &WorkflowKey) -> Vec<u8> {
     key
 }
 
-/// The states of a namespace's runs in a slot lie behind this.
-pub fn executions_of_namespace(slot: u16, namespace_id: &str) -> Vec<u8> {
-    let mut key = kind_start(slot, Kind::Execution);
+/// The states of a namespace's runs or schedules in a slot lie behind this.
+pub fn namespace_start(slot: u16, kind: Kind, namespace_id: &str) -> Vec<u8> {
+    let mut key = kind_start(slot, kind);
     push_text(&mut key, namespace_id);
     key
 }

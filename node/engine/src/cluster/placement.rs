@@ -168,7 +168,15 @@ mod tests {
                 writeln!(told, "{node} nodes keep {loads:?} shards each; the last one got {copied}").unwrap();
             }
         }
-        expect![[]].assert_eq(&told);
+        expect![[r#"
+            3 nodes keep {64} shards each; the last one got 64
+            6 nodes keep {32} shards each; the last one got 32
+            12 nodes keep {16} shards each; the last one got 16
+            24 nodes keep {8} shards each; the last one got 8
+            48 nodes keep {4} shards each; the last one got 4
+            100 nodes keep {1, 2} shards each; the last one got 1
+        "#]]
+        .assert_eq(&told);
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! JSON Web Tokens, checked against the public keys of their issuer.
 
 use std::{
-    sync::{Arc, PoisonError, RwLock},
+    sync::{
+        Arc, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -43,6 +46,8 @@ pub(super) struct Verifier {
     /// None if the keys are in a file.
     client: Option<reqwest::Client>,
     keys: Arc<RwLock<Keys>>,
+    /// The last fetch has failed.
+    is_stale: Arc<AtomicBool>,
     /// When they were last fetched. It is locked meanwhile.
     fetched: Arc<Mutex<Option<Instant>>>,
 }
@@ -60,6 +65,7 @@ impl Verifier {
             client,
             keys: RwLock::new(keys).into(),
             fetched: Arc::default(),
+            is_stale: Arc::default(),
         })
     }
 
@@ -69,7 +75,8 @@ impl Verifier {
             .and_then(|it| jsonwebtoken::decode_header(it).ok());
         let header = header.ok_or_else(|| Status::unauthenticated("malformed token"))?;
         let keys = self.keys_with(&header.kid).await;
-        if keys.is_empty() {
+        let is_new = header.kid.is_some() && keys.iter().all(|(id, _)| *id != header.kid);
+        if keys.is_empty() || (is_new && self.is_stale.load(Ordering::Relaxed)) {
             return Err(Status::unavailable("tokens cannot be checked now, please retry"));
         }
         let mut validation = Validation::new(header.alg);
@@ -95,7 +102,7 @@ impl Verifier {
         })
     }
 
-    /// Only a token of an unknown key waits for the issuer.
+    /// Only a token of an unknown key waits for the issuer, and the first one after a long silence.
     async fn keys_with(&self, id: &Option<String>) -> Keys {
         let keys = || self.keys.read().unwrap_or_else(PoisonError::into_inner).clone();
         let is_known = || keys().iter().any(|(known, _)| id.is_none() || known == id);
@@ -109,7 +116,11 @@ impl Verifier {
         } else if let Ok(fetched) = self.fetched.clone().try_lock_owned()
             && fetched.is_none_or(|at| at.elapsed().as_secs() >= self.config.refresh_seconds)
         {
-            tokio::spawn(self.clone().fetch(fetched));
+            let was_idle = fetched.is_none_or(|at| at.elapsed().as_secs() / 2 >= self.config.refresh_seconds);
+            let fetching = tokio::spawn(self.clone().fetch(fetched));
+            if was_idle {
+                let _ = fetching.await;
+            }
         }
         keys()
     }
@@ -126,7 +137,9 @@ impl Verifier {
                 None => parse(&tokio::fs::read(&self.config.keys).await?),
             }
         };
-        match keys.await {
+        let keys = keys.await;
+        self.is_stale.store(keys.is_err(), Ordering::Relaxed);
+        match keys {
             Ok(keys) => *self.keys.write().unwrap_or_else(PoisonError::into_inner) = keys,
             Err(error) => {
                 tracing::warn!(from = self.config.keys, "the keys for tokens cannot be read: {error:#}")

@@ -14,10 +14,12 @@ use tonic::Status;
 
 use crate::api::{backend::Backend, status};
 
-/// Behind a measurement comes a pause: of at least so long, and of so many times its own length.
+/// Behind a measurement comes a pause: so many times its own length, within bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PAUSE_FACTOR: u32 = 20;
-const OPEN: &str = "ExecutionStatus IN ('Running', 'Paused')";
+/// Also those that lists hide.
+const OPEN: &str = "ExecutionStatus IN ('Running', 'Paused') AND (TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL)";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Resource {
@@ -73,27 +75,26 @@ impl Quotas {
                     Ok(amount) => lock(&all).entry(key.clone()).or_default().amount = amount,
                     Err(error) => tracing::warn!(?key, ?error, "a quota goes by an older measurement"),
                 }
-                sleep(PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR)).await;
+                sleep((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
                 lock(&all).entry(key).or_default().is_fresh = false;
             });
         }
         usage.amount
     }
 
-    /// A connection counts for a namespace from its first call there to its end.
-    pub fn connect(&self, namespace_id: &str, connection: &Arc<()>, max: usize) -> Result<(), Status> {
-        if max == 0 {
+    /// A connection counts for a namespace from its first call there until it ends or is asked to.
+    pub fn connect(&self, namespace_id: &str, connection: &Weak<()>, max: usize) -> Result<(), Status> {
+        if max == 0 || connection.strong_count() == 0 {
             return Ok(());
         }
         let mut all = lock(&self.connections);
-        let (known, address) =
-            (all.entry(namespace_id.to_owned()).or_default(), Arc::as_ptr(connection).addr());
+        let (known, address) = (all.entry(namespace_id.to_owned()).or_default(), connection.as_ptr().addr());
         if !known.contains_key(&address) {
             known.retain(|_, connection| connection.strong_count() > 0);
             if known.len() >= max {
                 return Err(status::over_quota("connection", Cause::ConcurrentLimit));
             }
-            known.insert(address, Arc::downgrade(connection));
+            known.insert(address, connection.clone());
         }
         Ok(())
     }
@@ -109,12 +110,13 @@ mod tests {
 
     #[test]
     fn a_connection_keeps_its_place_in_a_namespace_until_it_ends() {
-        let (quotas, first, second) = (Quotas::default(), Arc::new(()), Arc::new(()));
+        let (quotas, one, other) = (Quotas::default(), Arc::new(()), Arc::new(()));
+        let (first, second) = (Arc::downgrade(&one), Arc::downgrade(&other));
         assert!(quotas.connect("a", &first, 1).is_ok());
         assert!(quotas.connect("a", &second, 1).is_err());
         assert!(quotas.connect("a", &first, 1).is_ok());
         assert!(quotas.connect("b", &second, 1).is_ok());
-        drop(first);
+        drop(one);
         assert!(quotas.connect("a", &second, 1).is_ok());
     }
 }

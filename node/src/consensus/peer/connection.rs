@@ -19,6 +19,8 @@ use crate::base::tls::{Stream, Tls};
 
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A command does not try again, as nodes do.
+const OPERATOR_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A silent connection is asked so often whether it is still there, and given up if it says nothing.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -81,6 +83,7 @@ pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
 /// A connection for an operator's questions.
 pub async fn admin_client(address: &str) -> Result<AdminClient<Channel>, Status> {
     let channel = endpoint(address)?
+        .connect_timeout(OPERATOR_CONNECT_TIMEOUT)
         .connect_with_connector(service_fn(dial))
         .await
         .map_err(|error| Status::unavailable(format!("cannot reach {address}: {}", root_cause(&error))))?;

@@ -26,6 +26,8 @@ const QUORUM_AGE_MAX: Duration = Duration::from_secs(2);
 /// Sends the notices for ever. Group 0 has no observers.
 pub async fn inform_observers(groups: &Groups, peers: &Peers) {
     join_all(groups.iter().skip(1).map(|group| inform(group, groups, peers))).await;
+    // There may be no other group.
+    std::future::pending().await
 }
 
 /// Followers send them too: an observer may not hear the leader, and reach it through them.

@@ -14,7 +14,7 @@ use super::{
     target::Target,
 };
 use crate::{
-    base::{clock::Clock, config::Config},
+    base::{clock::Clock, config::Config, encryption::Encryption},
     consensus::folder::{FORM, Folder, Origin},
     host,
     shells::{machine::StateMachine, members},
@@ -59,7 +59,8 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<S
 pub async fn recover(config: &Config, folder: &Folder, others: &[Folder], may_be_stale: bool) -> Result<()> {
     let (mut mine, mut theirs) = (Opened::new(config, folder).await?, Vec::new());
     for other in others {
-        theirs.push(Opened::new(config, other).await?);
+        let encryption = if other.is_encrypted() { config.encryption.clone() } else { Encryption::default() };
+        theirs.push(Opened::new(&Config { encryption, ..config.clone() }, other).await?);
     }
     let is_lacking = |shard: &usize| {
         let copies = || theirs.iter().chain([&mine]).map(|it| &it.groups[*shard]);
@@ -94,7 +95,7 @@ struct Opened {
 impl Opened {
     async fn new(config: &Config, folder: &Folder) -> Result<Opened> {
         let config = Config { data_dir: folder.path().to_owned(), ..config.clone() };
-        let store = Arc::new(host::open_store(&config, folder.recovering().is_some()).await?);
+        let store = Arc::new(host::open_store(&config, folder, folder.recovering().is_some()).await?);
         let machine = Arc::new(StateMachine::new(folder.shards() as u16, None));
         let groups = (0..folder.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));
         Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine })

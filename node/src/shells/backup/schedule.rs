@@ -75,7 +75,9 @@ fn make(router: &Router, config: &config::Backup, target: &mut Target, is_wanted
     }
     // Also before: the target may be full.
     expire(target, &ours, config.keep)?;
-    let base = newest.filter(|(_, chain)| *chain <= config.increments_max).map(|(header, _)| header);
+    let base = newest
+        .filter(|(header, chain)| *chain <= config.increments_max && target.can_build_on(header))
+        .map(|(header, _)| header);
     let (cut, _turn) = Handle::current().block_on(Cut::make(router, base))?;
     let header = target.save(|file| Ok(cut.write(file, &target.encryption)?))?.header;
     tracing::info!(name = header.name(), base = header.base, "a backup was made");

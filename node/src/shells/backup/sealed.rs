@@ -39,6 +39,14 @@ pub(super) fn reader<'a>(mut from: impl Read + 'a, encryption: &Encryption) -> R
     Ok(Box::new(Sealed { inner: from, key, pieces: 0, unread: Cursor::default() }))
 }
 
+/// Whether one of these master keys protects a file. Without any, whether it is plain.
+pub(super) fn is_under(mut from: impl Read, masters: &[Key]) -> io::Result<bool> {
+    let head = up_to(&mut from, MAGIC.len() + WRAPPED_BYTES)?;
+    Ok(head
+        .strip_prefix(MAGIC)
+        .map_or(masters.is_empty(), |wrapped| encryption::unwrap(masters, wrapped).is_ok()))
+}
+
 fn up_to(from: &mut impl Read, count: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.take(count as u64).read_to_end(&mut bytes)?;

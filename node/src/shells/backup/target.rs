@@ -80,6 +80,12 @@ impl Target {
         let fill = |file: &mut File| {
             write(file)?;
             io::Seek::rewind(file)?;
+            let is_as_wanted = sealed::is_under(&mut *file, &self.encryption.keys()?)?;
+            ensure!(
+                is_as_wanted,
+                "the node has other master keys than --key-file or --key-command give, or none"
+            );
+            io::Seek::rewind(file)?;
             file::verify(sealed::reader(file, &self.encryption).context("the backup cannot be checked")?)
         };
         match &self.medium {
@@ -129,19 +135,30 @@ impl Target {
     }
 
     pub fn open(&self, name: &str) -> Result<Box<dyn Read>> {
-        let opened = || -> Result<Box<dyn Read>> {
-            match &self.medium {
-                Medium::Folder(folder) => Ok(Box::new(File::open(folder.join(name))?)),
-                Medium::Bucket(store, folder) => {
-                    let (store, key) = (store.clone(), folder.clone().join(name));
-                    let size = Handle::current().block_on(store.head(&key))?.size;
-                    Ok(Box::new(Download { store, key, size, at: 0, piece: Bytes::new() }))
-                }
+        let opened = self.stored(name).and_then(|file| sealed::reader(file, &self.encryption));
+        opened.with_context(|| format!("{name} cannot be read"))
+    }
+
+    fn stored(&self, name: &str) -> Result<Box<dyn Read>> {
+        match &self.medium {
+            Medium::Folder(folder) => Ok(Box::new(File::open(folder.join(name))?)),
+            Medium::Bucket(store, folder) => {
+                let (store, key) = (store.clone(), folder.clone().join(name));
+                let size = Handle::current().block_on(store.head(&key))?.size;
+                Ok(Box::new(Download { store, key, size, at: 0, piece: Bytes::new() }))
             }
+        }
+    }
+
+    /// Whether an incremental backup may follow this one. A chain is whole, and has one master key.
+    pub fn can_build_on(&mut self, base: &Header) -> bool {
+        let (Ok(chain), Ok(mut keys)) = (self.chain(&base.name()), self.encryption.keys()) else {
+            return false;
         };
-        opened()
-            .and_then(|file| sealed::reader(file, &self.encryption))
-            .with_context(|| format!("{name} cannot be read"))
+        keys.truncate(1);
+        chain
+            .iter()
+            .all(|name| self.stored(name).is_ok_and(|file| sealed::is_under(file, &keys).unwrap_or(false)))
     }
 
     pub fn header(&mut self, name: &str) -> Result<Header> {

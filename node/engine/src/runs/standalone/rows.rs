@@ -111,6 +111,15 @@ pub fn list_start(slot: u16, kind: StandaloneKind, namespace_id: &str) -> Vec<u8
     bytes
 }
 
+/// The states of a namespace in a slot lie behind these.
+pub fn namespace_starts(slot: u16, namespace_id: &str) -> [Vec<u8>; 2] {
+    [StandaloneKind::Activity, StandaloneKind::Operation].map(|kind| {
+        let mut bytes = kind_start(slot, Kind::Standalone, kind);
+        rows::push_text(&mut bytes, namespace_id);
+        bytes
+    })
+}
+
 fn kind_start(slot: u16, row: Kind, kind: StandaloneKind) -> Vec<u8> {
     let mut bytes = rows::kind_start(slot, row);
     bytes.push(kind.letter());
