@@ -27,7 +27,7 @@ mod testing;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use self::http::Http;
-use crate::base::{audit, tls::Remote};
+use crate::base::{audit, bounds::OPEN_REQUEST_BYTES_MAX, tls::Remote};
 use auth::{Authenticator, Caller, Need};
 use axum::{
     extract::Request,
@@ -46,8 +46,6 @@ use tonic_reflection::server::Error as ReflectionError;
 use ui::Ui;
 
 const OPERATION_CHARS_MAX: usize = 60;
-/// Of a request to health or reflection, which anybody may send.
-pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;
 
 /// Counts and times the calls. The figures are `service_requests`, `service_latency` and
 /// `service_error_with_type`, by operation.

@@ -1,7 +1,7 @@
 //! Authenticated encryption of single messages: AES-256-GCM.
 //!
-//! Each message has a key of its own, which HKDF derives from a random salt. So no nonce must be counted or kept across a
-//! crash, and one key serves for 2^48 messages.
+//! Each message has a key of its own, which HKDF derives from a random salt. So no nonce must be counted or
+//! kept across a crash, and one key serves for 2^48 messages.
 //!
 //! ```text
 //! salt, 16 bytes | ciphertext | tag, 16 bytes

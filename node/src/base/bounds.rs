@@ -7,6 +7,8 @@ pub use everlog_engine::shard::ENTRY_BYTES_MAX;
 use everlog_engine::shard::{ENTRY_BYTES_FULL, REQUEST_FACTS_BYTES_MAX};
 use everlog_raft_store::RECORD_BYTES_MAX;
 
+/// Of a request to health or reflection, which anybody may send.
+pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;
 /// A message of a client, before and after decompression.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// The same when another node forwards it with what it has added, or when HTTP had it in a shorter form.

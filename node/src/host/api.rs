@@ -15,7 +15,7 @@ use tower::{Layer as _, Service as _};
 
 use super::connections::Connections;
 use super::edge::{Edge, Headers};
-use crate::base::metrics::Health;
+use crate::base::{bounds::OPEN_REQUEST_BYTES_MAX, metrics::Health};
 use crate::consensus::peer::{
     CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
 };
@@ -66,7 +66,7 @@ pub(super) async fn serve(
     // Official clients compress whatever they send.
     let service =
         service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip);
-    let routes = api.add_service(service.max_decoding_message_size(crate::api::OPEN_REQUEST_BYTES_MAX));
+    let routes = api.add_service(service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX));
     let reporting = tokio::spawn(async move {
         loop {
             let status = if health.ready().0 { ServingStatus::Serving } else { ServingStatus::NotServing };

@@ -2,8 +2,8 @@
 //!
 //! A node that has nowhere to write ends, and nodes of the same size are full at the same time. So each one looks
 //! at its disk, and tells the others when little is left. A cluster can do without a few of its nodes; when those
-//! that have room are no majority of a shard, all of them refuse whatever begins new work. What runs goes on in the room
-//! that was kept for it, and what is deleted makes more.
+//! that have room are no majority of a shard, all of them refuse whatever begins new work. What runs goes on
+//! in the room that was kept for it, and what is deleted makes more.
 
 use std::{
     path::{Path, PathBuf},

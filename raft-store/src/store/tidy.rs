@@ -5,7 +5,8 @@
 //! several times larger than what is needed of it, the needed entries of the oldest segment are copied to
 //! the end.
 //!
-//! A quiet log that is larger than the tables goes as a whole: a member that is behind is cheaper to fill by a snapshot.
+//! A quiet log that is larger than the tables goes as a whole: a member that is behind is cheaper to fill by a
+//! snapshot.
 
 use std::{
     sync::atomic::Ordering,

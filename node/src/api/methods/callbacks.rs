@@ -23,7 +23,10 @@ const HEADER_BYTES_MAX: usize = 8 << 10;
 /// operation's namespace, unless an administrator has made this namespace the target of an endpoint.
 pub(crate) fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
     let (caller, shared) = (&scope.call.caller, &scope.call.shared);
-    let leads_here = |target: &EndpointTarget| matches!(target, EndpointTarget::Worker { namespace_id, .. } if namespace_id == scope.namespace_id());
+    let leads_here = |target: &EndpointTarget| match target {
+        EndpointTarget::Worker { namespace_id, .. } => namespace_id == scope.namespace_id(),
+        EndpointTarget::External { .. } => false,
+    };
     if callbacks.is_empty()
         || matches!(caller, Caller::Trusted(_))
         || shared.backend.cluster_state().endpoints.values().any(|endpoint| leads_here(&endpoint.spec.target))

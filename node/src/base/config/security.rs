@@ -31,7 +31,8 @@ pub struct Tls {
     pub key: PathBuf,
     /// Who must have signed the other side's certificate.
     pub authority: Option<PathBuf>,
-    /// The other side must have a certificate with one of these names. Empty: it needs none, or [`PEER_NAME`] as a peer.
+    /// The other side must have a certificate with one of these names. Empty: it needs none, or [`PEER_NAME`]
+    /// as a peer.
     #[serde(default)]
     pub names: Vec<String>,
 }

@@ -14,7 +14,8 @@ use crate::{
 pub(super) struct Options {
     #[command(flatten)]
     node: NodeOptions,
-    /// A copy of the data folder of another survivor, for the shards that this node lacks or has less of. It is used up.
+    /// A copy of the data folder of another survivor, for the shards that this node lacks or has less of. It
+    /// is used up.
     #[arg(long, value_name = "FOLDER")]
     with: Vec<std::path::PathBuf>,
     /// Also take a copy of a shard that is known to be out of date, since the shard has moved away.

@@ -529,7 +529,9 @@ impl Group {
         let outcome = loop {
             tokio::select! {
                 biased;
-                Ok(()) = metrics.changed() => seen.push((SystemTime::now(), metrics.borrow_and_update().replication.clone())),
+                Ok(()) = metrics.changed() => {
+                    seen.push((SystemTime::now(), metrics.borrow_and_update().replication.clone()));
+                }
                 outcome = &mut proposal => break outcome,
             }
         };
