@@ -53,11 +53,10 @@ pub struct Load {
 impl Load {
     pub fn start(api: Api) -> Self {
         let recorder = Recorder::new();
-        let first = unique("workflow");
-        let prefix = first.rsplit_once('-').map_or_else(String::new, |(prefix, _)| format!("{prefix}-"));
+        let prefix = format!("{}-", unique("load"));
         Self {
             workers: Workers::start(&api, &recorder, POLLERS, SEED),
-            clients: Clients::start(&api, &recorder, CLIENTS, CLIENT_PAUSE, SEED),
+            clients: Clients::start(&api, &recorder, &prefix, CLIENTS, CLIENT_PAUSE, SEED),
             api,
             recorder,
             prefix,

@@ -36,15 +36,23 @@ pub struct Clients {
 
 impl Clients {
     /// Each client pauses between two workflows, which bounds what a test leaves to check.
-    pub fn start(api: &Api, recorder: &Recorder, count: usize, pause: Duration, seed: u64) -> Self {
+    pub fn start(
+        api: &Api,
+        recorder: &Recorder,
+        prefix: &str,
+        count: usize,
+        pause: Duration,
+        seed: u64,
+    ) -> Self {
         let (stop, stopping) = watch::channel(false);
         let mut tasks = JoinSet::new();
         for number in 0..count {
             let (api, recorder, stopping) = (api.clone(), recorder.clone(), stopping.clone());
+            let name = format!("{prefix}workflow");
             let mut chance = Chance::new(seed + number as u64);
             tasks.spawn(async move {
                 while !*stopping.borrow() {
-                    one_workflow(&api, &recorder, number, &mut chance).await;
+                    one_workflow(&api, &recorder, unique(&name), number, &mut chance).await;
                     tokio::time::sleep(pause).await;
                 }
             });
@@ -59,10 +67,15 @@ impl Clients {
     }
 }
 
-async fn one_workflow(api: &Api, recorder: &Recorder, client: usize, chance: &mut Chance) {
+async fn one_workflow(
+    api: &Api,
+    recorder: &Recorder,
+    workflow_id: String,
+    client: usize,
+    chance: &mut Chance,
+) {
     let impatient = chance.below(IMPATIENT_ONE_IN) == 0;
     let program = Program::random(chance, !impatient);
-    let workflow_id = unique("workflow");
     let patience = if impatient { Duration::ZERO } else { PERSIST };
     start(api, recorder, client, &workflow_id, &program, patience).await;
     for index in 0..program.signals() {
