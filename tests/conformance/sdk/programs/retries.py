@@ -43,7 +43,7 @@ async def sleeps(seconds: float) -> int:
 
 @activity.defn
 async def beats_and_stops() -> list:
-    if activity.info().attempt == 1:
+    if not activity.info().heartbeat_details:
         activity.heartbeat("half", 50)
         await asyncio.sleep(30)
     return list(activity.info().heartbeat_details)

@@ -28,9 +28,11 @@ const activities = {
     await Promise.race([sleep('30s'), Context.current().cancelled]);
   },
   async beatsAndStops() {
-    if (activityInfo().attempt === 1) {
+    if (activityInfo().heartbeatDetails === undefined) {
       heartbeat({ half: 50 });
-      await pause(3000);
+      // It must never succeed, however late the time-out comes.
+      await pause(5000);
+      throw new Error('too late');
     }
     return activityInfo().heartbeatDetails;
   },
