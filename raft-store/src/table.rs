@@ -329,10 +329,8 @@ impl Tables {
     fn freeze(&self) -> (Vec<Arc<Frozen>>, Marks) {
         let mut layers = self.layers_mut();
         layers.freeze();
-        let frozen = (layers.frozen.clone(), layers.marks.clone());
-        drop(layers);
         self.shared.checkpoints.frozen();
-        frozen
+        (layers.frozen.clone(), layers.marks.clone())
     }
 
     /// Frozen overlays are a table on the disk now.
@@ -362,7 +360,7 @@ impl Tables {
     pub(crate) fn commit(&self, group: u64, batch: Batch, mark: Mark) {
         let writes = batch.into_writes();
         let mut replaced = Vec::new();
-        let active_bytes = {
+        {
             let mut layers = self.layers_mut();
             for (key, write) in writes {
                 let key_bytes = key.len();
@@ -378,9 +376,9 @@ impl Tables {
                 }
             }
             layers.marks.insert(group, mark);
-            layers.active_bytes
-        };
-        self.shared.checkpoints.grown(active_bytes);
+            // Under the lock: a size from before a freeze would keep all writers waiting, with nothing to write.
+            self.shared.checkpoints.grown(layers.active_bytes);
+        }
         // Values may be large: they are freed when nobody waits for it.
         drop(replaced);
     }
