@@ -36,6 +36,9 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Events a page, less than the server's own limit, so that paging is used.
 const PAGE_EVENTS: i32 = 100;
 
+/// Stands in [`Api::errors`] for a call that crossed the orderly end of its connection.
+pub const NOT_TAKEN: &str = "not taken: the server had said GOAWAY";
+
 pub type Client = WorkflowServiceClient<Channel>;
 pub type Operator = OperatorServiceClient<Channel>;
 
@@ -89,7 +92,10 @@ impl Api {
 
     /// Writes down an error, whether or not the call is repeated.
     pub fn note(&self, status: &Status) {
-        let what = format!("{:?}: {}", status.code(), status.message());
+        let what = match was_not_taken(status) {
+            true => NOT_TAKEN.to_owned(),
+            false => format!("{:?}: {}", status.code(), status.message()),
+        };
         *self.errors.lock().unwrap_or_else(PoisonError::into_inner).entry(what).or_default() += 1;
     }
 
@@ -148,6 +154,14 @@ impl Api {
             }
         }
     }
+}
+
+/// The server has not seen such a call (RFC 9113, 6.8). The client's library calls that INTERNAL, like a broken protocol.
+fn was_not_taken(status: &Status) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes
+        .filter_map(|cause| cause.downcast_ref::<h2::Error>())
+        .any(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
 }
 
 /// The whole history of a run as one node tells it, read page by page. An empty run id means the

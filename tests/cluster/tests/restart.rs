@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use everlog_cluster_tests::{
+    api::NOT_TAKEN,
     cluster::{Cluster, NODES},
     scenario::Load,
 };
@@ -12,8 +13,9 @@ use everlog_cluster_tests::{
 const TERMINATE_LIMIT: Duration = Duration::from_secs(30);
 
 /// What a client may meet while a node that it uses is stopped with care. A client repeats all of it.
-const EXPECTED: [&str; 5] = [
+const EXPECTED: [&str; 6] = [
     "Unavailable",
+    NOT_TAKEN,
     // Said by the client's own library of a call that it had not sent when the connection was closed.
     "Cancelled: operation was canceled",
     // The old leader handed the task out and did not write that down. It is offered again.
