@@ -4,6 +4,9 @@
 //! most, and gives it up at once when the port is full and somebody new comes: so silence, however much of it, keeps
 //! nobody out. When all places are taken by connections that speak, the next caller is told so, in its own protocol.
 //!
+//! Connections that have not said it take turns, one step at a time (`Places::in_turns`). So a flood of handshakes
+//! slows down other handshakes, and not the calls of those who are in.
+//!
 //! Later silence is another matter: a worker may wait for hours. Its connection is asked now and then whether it is
 //! still there, by HTTP/2 and by TCP.
 
@@ -15,10 +18,12 @@ use std::{
     net::SocketAddr,
     pin::pin,
     sync::{Arc, Mutex, PoisonError},
+    task::Poll,
     time::Duration,
 };
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use hyper::{
     body::{Body, Incoming},
@@ -92,6 +97,8 @@ struct Places {
     refusals: Arc<Semaphore>,
     /// Connections that have not said what they want, by the order in which they came.
     silent: Mutex<BTreeMap<u64, Silent>>,
+    /// For one step of one greeting.
+    turn: Semaphore,
     refused: Counter,
     full: Rarely,
     broken: Rarely,
@@ -152,6 +159,7 @@ impl Connections {
             free: Arc::new(Semaphore::new(max)),
             refusals: Arc::new(Semaphore::new(REFUSALS_MAX)),
             silent: Mutex::default(),
+            turn: Semaphore::new(1),
             refused: figures.refused.get_or_create(&PortLabel { port }).clone(),
             full: Rarely::default(),
             broken: Rarely::default(),
@@ -247,11 +255,12 @@ where
         socket: TcpStream,
         from: SocketAddr,
     ) {
-        let mut stop = self.stop.clone();
+        let (mut stop, greeting) =
+            (self.stop.clone(), self.places.in_turns(Box::pin(self.greet(socket, from))));
         let greeted = tokio::select! {
             _ = taken_away => None,
             () = risen(&mut stop) => None,
-            greeted = timeout(GREETING_TIMEOUT, self.greet(socket, from)) => greeted.ok().and_then(Result::ok),
+            greeted = timeout(GREETING_TIMEOUT, greeting) => greeted.ok().and_then(Result::ok),
         };
         // None if somebody else got the place in this very moment.
         let place = self.places.silent().remove(&number);
@@ -330,6 +339,20 @@ impl Places {
         let (sender, taken_away) = oneshot::channel();
         silent.insert(number, Silent { place, _taken_away: sender });
         Some(taken_away)
+    }
+
+    /// Polls a greeting only in its turn, and after all other tasks that are ready.
+    async fn in_turns<T>(&self, mut greeting: BoxFuture<'_, T>) -> T {
+        loop {
+            let turn = self.turn.acquire().await;
+            tokio::task::yield_now().await;
+            if let Poll::Ready(greeted) = futures::poll!(&mut greeting) {
+                return greeted;
+            }
+            drop(turn);
+            // Until the greeting can go on.
+            futures::pending!();
+        }
     }
 
     fn silent(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Silent>> {
@@ -503,6 +526,22 @@ mod tests {
                 let mut socket = says(address, half).await;
                 assert_eq!(hears(&mut socket).await, "");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_between_the_steps_of_greetings() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let places = Connections::new("test", listener, 1, &Figures::new(&Metrics::new())).places;
+        let steps = Arc::new(Semaphore::new(0));
+        for _ in 0..100 {
+            let (places, steps) = (places.clone(), steps.clone());
+            tokio::spawn(async move { places.in_turns(Box::pin(async { steps.add_permits(1) })).await });
+        }
+        while steps.available_permits() < 100 {
+            let before = steps.available_permits();
+            tokio::task::yield_now().await;
+            assert!(steps.available_permits() <= before + 2);
         }
     }
 

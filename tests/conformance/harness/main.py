@@ -12,8 +12,8 @@ from harness import cargo, servers
 from harness.report import Report, known_differences
 
 PARTS = ("differential", "sdk", "cli", "replay", "examples", "security")
-# Only if they are asked for: they need a browser, or Prometheus.
-MORE_PARTS = ("ui", "operations")
+# Only if they are asked for: they need a browser, Prometheus, or a quiet machine.
+MORE_PARTS = ("ui", "operations", "flood")
 
 
 def main() -> int:
@@ -21,13 +21,13 @@ def main() -> int:
     options = parse(sys.argv[1:])
     # Two real servers have no differences, known or not.
     report = Report(known={} if options.against_itself else known_differences())
-    if {"sdk", "replay"} & set(options.parts):
+    if {"sdk", "replay", "security"} & set(options.parts):
         from sdk import runner
 
         runner.prepare()
     with contextlib.ExitStack() as stack:
         subject = judge = None
-        if set(options.parts) - {"operations", "security"}:
+        if set(options.parts) - {"operations", "security", "flood"}:
             subject = stack.enter_context(subject_server(options))
         if any(part in options.parts for part in ("differential", "cli", "examples")):
             judge = stack.enter_context(judge_server(options))

@@ -1,0 +1,1 @@
+"""Attacks on the ports of a node, and what another caller notices of them."""
