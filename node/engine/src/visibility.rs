@@ -41,6 +41,8 @@ pub use self::{
 };
 pub(crate) use self::{datetime::parse as parse_datetime, fields::NAMESPACE_DIVISION, row::encode_payloads};
 
+/// A condition that holds for every run, also for those that lists hide.
+pub const ALL_DIVISIONS: &str = "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";
 /// Longer queries are refused before they are read.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
 /// How deeply a query may nest parentheses and negations.

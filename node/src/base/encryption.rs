@@ -2,13 +2,21 @@
 
 use std::{
     fs,
+    io::{self, Read as _},
     process::{Command, Stdio},
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use everlog_raft_store::Key;
 use serde::{Deserialize, Serialize};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_LOOK_EVERY: Duration = Duration::from_millis(10);
+const COMMAND_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// Where the master keys come from. Without either, nothing is encrypted.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq, clap::Args)]
@@ -49,10 +57,7 @@ impl Encryption {
             }
             (file, command) => {
                 ensure!(file.is_empty(), "set `encryption.key_file` or `encryption.key_command`, not both");
-                let output = Command::new("sh").args(["-c", command]).stderr(Stdio::inherit()).output();
-                let output = output.context("the key command cannot be run")?;
-                ensure!(output.status.success(), "the key command has failed: {}", output.status);
-                output.stdout
+                output_of(command, COMMAND_TIMEOUT)?
             }
         };
         let lines = text.split(u8::is_ascii_whitespace).filter(|line| !line.is_empty());
@@ -63,11 +68,37 @@ impl Encryption {
     }
 }
 
+/// Runs the key command, and kills it when its time is over.
+fn output_of(command: &str, within: Duration) -> Result<Vec<u8>> {
+    let mut shell = Command::new("sh");
+    let mut child = shell
+        .args(["-c", command])
+        .stdout(Stdio::piped())
+        .spawn()
+        .context("the key command cannot be run")?;
+    let (sender, printed) = mpsc::channel();
+    let stdout = child.stdout.take().context("the key command has no output")?;
+    thread::spawn(move || sender.send(io::read_to_string(stdout.take(COMMAND_OUTPUT_BYTES_MAX))));
+    let deadline = Instant::now() + within;
+    while Instant::now() < deadline {
+        if let Some(status) = child.try_wait()? {
+            ensure!(status.success(), "the key command has failed: {status}");
+            let Ok(text) = printed.recv_timeout(deadline.saturating_duration_since(Instant::now())) else {
+                break;
+            };
+            return Ok(text?.into_bytes());
+        }
+        thread::sleep(COMMAND_LOOK_EVERY);
+    }
+    child.kill().and_then(|()| child.wait())?;
+    bail!("the key command has not ended within {within:?}")
+}
+
 /// The size of a data key that a master key has sealed.
 pub const WRAPPED_BYTES: usize = size_of::<Key>() + Key::OVERHEAD_BYTES;
 const WRAPPED: &[u8] = b"everlog data key 1";
 
-pub fn wrap(master: &Key, key: &Key) -> std::io::Result<Vec<u8>> {
+pub fn wrap(master: &Key, key: &Key) -> io::Result<Vec<u8>> {
     master.seal(WRAPPED, &key.0)
 }
 
@@ -75,4 +106,17 @@ pub fn unwrap(masters: &[Key], wrapped: &[u8]) -> Result<Key> {
     ensure!(!masters.is_empty(), "it is encrypted, and neither a key file nor a key command is given");
     let key = masters.iter().find_map(|master| master.open(WRAPPED, wrapped)?.try_into().ok());
     key.map(Key).context("none of the master keys opens it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_command_prints_fails_or_is_ended() {
+        assert_eq!(output_of("echo key", COMMAND_TIMEOUT).unwrap(), b"key\n");
+        assert!(output_of("echo key; exit 3", COMMAND_TIMEOUT).is_err());
+        let late = output_of("exec sleep 600", COMMAND_LOOK_EVERY).unwrap_err();
+        assert!(late.to_string().contains("has not ended"), "{late}");
+    }
 }

@@ -435,11 +435,17 @@ fn write(path: &Path, identity: &Identity) -> Result<(), Error> {
     let target = path.join(IDENTITY_FILE);
     let io = |source| Error::Io { path: target.clone(), source };
     let text = serde_json::to_string_pretty(identity).map_err(|error| io(error.into()))?;
-    let new = path.join(format!("{IDENTITY_FILE}.new"));
-    let mut file = File::create(&new).map_err(io)?;
-    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(io)?;
-    fs::rename(&new, &target).map_err(io)?;
-    File::open(path).and_then(|folder| folder.sync_all()).map_err(io)
+    replace_file(path, IDENTITY_FILE, text.as_bytes()).map_err(io)
+}
+
+/// Writes a file durably. A power cut leaves the old content or the new one.
+pub fn replace_file(folder: &Path, name: &str, content: &[u8]) -> std::io::Result<()> {
+    let new = folder.join(format!("{name}.new"));
+    let mut file = File::create(&new)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&new, folder.join(name))?;
+    File::open(folder)?.sync_all()
 }
 
 #[cfg(test)]

@@ -2,12 +2,7 @@
 //!
 //! A key that is missing or wrong stops the node before it opens the store, where it would look like damage.
 
-use std::{
-    fs,
-    io::{ErrorKind, Write as _},
-    path::Path,
-    time::Duration,
-};
+use std::{fs, io::ErrorKind, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use everlog_raft_store::Key;
@@ -18,7 +13,7 @@ use crate::base::{
     encryption::{self, Encryption},
 };
 
-use crate::consensus::folder::Folder;
+use crate::consensus::folder::{Folder, replace_file};
 
 const FILE: &str = "data-key";
 const FILE_READ_EVERY: Duration = Duration::from_secs(5);
@@ -81,11 +76,7 @@ fn unlock_with(folder: &Path, masters: &[Key]) -> Result<Option<Key>> {
             Key(rand::random())
         }
     };
-    let mut new = tempfile::Builder::new().prefix(FILE).tempfile_in(folder)?;
-    new.write_all(&encryption::wrap(&masters[0], &key)?)?;
-    new.as_file().sync_all()?;
-    new.persist(folder.join(FILE))?;
-    fs::File::open(folder)?.sync_all()?;
+    replace_file(folder, FILE, &encryption::wrap(&masters[0], &key)?)?;
     tracing::info!("the first master key now protects the data folder");
     Ok(Some(key))
 }

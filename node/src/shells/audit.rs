@@ -59,7 +59,8 @@ impl Unrecorded {
     pub fn add(&self, act: Act) {
         let mut waiting = self.lock();
         // A flood of strangers leaves room for those who are known.
-        if waiting.used < if act.principal.kind.is_empty() { REFUSALS_BURST } else { 2 * REFUSALS_BURST } {
+        let room = if act.principal.kind.is_empty() { REFUSALS_BURST } else { 2 * REFUSALS_BURST };
+        if waiting.used < room {
             waiting.used += 1;
             waiting.acts.push_back(act.shortened());
         } else {
@@ -84,7 +85,7 @@ pub async fn note(router: &Router, operation: &str, subject: String) {
     // An operator must be able to act also while shard 0 cannot write.
     let written = Box::pin(messages::send(router, CLUSTER_SHARD, NodeMessage::Record(vec![act.clone()])));
     if !matches!(timeout(NOTE_TIMEOUT, written).await, Ok(Ok(_))) {
-        router.unrecorded().lock().acts.push_back(act);
+        router.unrecorded().add(act);
     }
 }
 

@@ -25,7 +25,7 @@ use everlog_engine::{
         standalone::{self, StandaloneKey, request::StandaloneRequest},
     },
     schedule::{self, ScheduleKey, request::ScheduleRequest},
-    visibility::{Part, Row},
+    visibility::{ALL_DIVISIONS, Part, Row},
 };
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,6 @@ const TARGETS_REMEMBERED_MAX: usize = 1 << 20;
 /// The batches are looked at so often even if nothing is heard.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const SHARD: u64 = 0;
-pub const ALL_DIVISIONS: &str = "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";
 
 type Name = (String, String, String);
 

@@ -5,11 +5,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use everlog_engine::base::{reject::Reject, time::Time};
+use everlog_engine::{
+    base::{reject::Reject, time::Time},
+    visibility::ALL_DIVISIONS,
+};
 use tokio::time::Instant;
 
 use crate::shells::{
-    batches::{ALL_DIVISIONS, delete_runs},
+    batches::delete_runs,
     cluster::{self, CLUSTER_SHARD},
     list::{self, ListQuery, Listed},
     router::Router,

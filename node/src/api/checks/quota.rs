@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use everlog_engine::visibility::ALL_DIVISIONS;
 use everlog_proto::api::enums::v1::ResourceExhaustedCause as Cause;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -18,8 +19,6 @@ use crate::api::{backend::Backend, status};
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PAUSE_FACTOR: u32 = 20;
-/// Also those that lists hide.
-const OPEN: &str = "ExecutionStatus IN ('Running', 'Paused') AND (TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL)";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Resource {
@@ -67,7 +66,8 @@ impl Quotas {
                 let began = Instant::now();
                 let measured = match key.1 {
                     Resource::OpenWorkflows => {
-                        backend.count(&key.0, OPEN).await.map(|open| open.count.unsigned_abs())
+                        let open = format!("ExecutionStatus IN ('Running', 'Paused') AND ({ALL_DIVISIONS})");
+                        backend.count(&key.0, &open).await.map(|open| open.count.unsigned_abs())
                     }
                     Resource::StoredBytes => backend.stored_bytes(&key.0).await,
                 };

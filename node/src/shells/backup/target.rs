@@ -152,13 +152,19 @@ impl Target {
 
     /// Whether an incremental backup may follow this one. A chain is whole, and has one master key.
     pub fn can_build_on(&mut self, base: &Header) -> bool {
-        let (Ok(chain), Ok(mut keys)) = (self.chain(&base.name()), self.encryption.keys()) else {
-            return false;
-        };
+        let checked = self.check_base(base);
+        checked
+            .inspect_err(|why| tracing::warn!(base = base.name(), "this backup is a full one: {why:#}"))
+            .is_ok()
+    }
+
+    fn check_base(&mut self, base: &Header) -> Result<()> {
+        let mut keys = self.encryption.keys()?;
         keys.truncate(1);
-        chain
-            .iter()
-            .all(|name| self.stored(name).is_ok_and(|file| sealed::is_under(file, &keys).unwrap_or(false)))
+        for name in self.chain(&base.name())? {
+            ensure!(sealed::is_under(self.stored(&name)?, &keys)?, "{name} has another master key");
+        }
+        Ok(())
     }
 
     pub fn header(&mut self, name: &str) -> Result<Header> {
