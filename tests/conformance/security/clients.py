@@ -8,6 +8,7 @@ import pathlib
 from harness import node
 from harness.cluster import WAIT_SECONDS_MAX
 from harness.servers import temporal_cli
+from sdk import rust
 from temporalio import activity, workflow
 from temporalio.client import Client, TLSConfig
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
@@ -82,6 +83,15 @@ def typescript_sdk(site):
     site.env["NODE_PATH"] = node.ensure(HERE.parent / "sdk" / "typescript")["NODE_PATH"]
     pairs = [[credential(site, kind, role, "typescript") for role in ("write", "worker")] for kind in KINDS]
     site.run("node", HERE / "client.js", site.nodes[0].api, json.dumps(pairs))
+
+
+@case
+def rust_sdk(site):
+    names = [f"CONFORMANCE_{it}" for it in ("TOKEN", "CERTIFICATE", "KEY", "AUTHORITY")]
+    for kind in KINDS:
+        given = [f"{name}={it}" for name, it in zip(names, credential(site, kind, "write", "rust")) if it]
+        said = site.run("env", *given, rust.program().path, "hello", site.nodes[0].api, kind, "rust/hello.hello")
+        equal(json.loads(said.splitlines()[0])["complaint"], "", kind)
 
 
 @case

@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::{Either, LocalBoxFuture, select};
 use temporalio_client::{
-    Client, ClientOptions, Connection, ConnectionOptions, Url, WorkflowHandle, WorkflowStartOptions,
+    Client, ClientOptions, ClientTlsOptions, Connection, ConnectionOptions, TlsOptions, Url, WorkflowHandle, WorkflowStartOptions,
     WorkflowStartOptionsBuilder, errors::WorkflowGetResultError,
 };
 use temporalio_common::{
@@ -80,10 +80,19 @@ async fn connect(address: &str) -> Result<Client> {
     connect_with(address, ClientOptions::new(NAMESPACE).build()).await
 }
 
+/// The part `security` gives a credential by the environment.
 pub async fn connect_with(address: &str, options: ClientOptions) -> Result<Client> {
-    let url = Url::parse(&format!("http://{address}"))?;
-    let connection = Connection::connect(ConnectionOptions::new(url).identity("conformance").build()).await?;
-    Ok(Client::new(connection, options)?)
+    let file = |name: &str| std::env::var_os(name).map(std::fs::read).transpose();
+    let own = file("CONFORMANCE_CERTIFICATE")?.zip(file("CONFORMANCE_KEY")?);
+    let own = own.map(|(cert, key)| ClientTlsOptions::builder().client_cert(cert).client_private_key(key).build());
+    let tls = file("CONFORMANCE_AUTHORITY")?
+        .map(|ca| TlsOptions::builder().server_root_ca_cert(ca).maybe_client_tls_options(own).build());
+    let url = Url::parse(&format!("{}://{address}", if tls.is_some() { "https" } else { "http" }))?;
+    let connection = ConnectionOptions::new(url)
+        .identity("conformance")
+        .maybe_tls_options(tls)
+        .maybe_api_key(std::env::var("CONFORMANCE_TOKEN").ok());
+    Ok(Client::new(Connection::connect(connection.build()).await?, options)?)
 }
 
 /// The surroundings of one case.
