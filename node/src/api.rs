@@ -79,6 +79,10 @@ impl Shared {
         self.dynamic.api(namespace)
     }
 
+    pub fn signer(&self) -> auth::signature::Signer {
+        auth::signature::Signer::of(&self.backend.cluster_state())
+    }
+
     /// A namespace by its name. One that this node has not heard of may be new, so the cluster is asked.
     pub async fn namespace(&self, name: &str) -> Result<Arc<Namespace>, Status> {
         if let Some(namespace) = self.backend.namespace(name) {

@@ -17,6 +17,7 @@ mod members;
 mod namespace;
 mod placement;
 pub mod rows;
+mod signing_key;
 mod slots;
 mod task_queues;
 pub mod work;
@@ -46,6 +47,7 @@ pub use self::{
     members::{Member, MemberState, NodeId, NodeInfo, refound},
     namespace::{BadBinary, Namespace, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
     placement::{REPLICAS_DEFAULT, ShardPlacement},
+    signing_key::SigningKey,
     slots::{SHARDS_MAX, SlotMap},
     task_queues::{RateSetting, TASK_QUEUES_SET_MAX, TaskQueueId, TaskQueueSettings},
 };
@@ -89,6 +91,7 @@ pub struct Cluster {
     pub endpoints: BTreeMap<String, Arc<Endpoint>>,
     /// By name.
     pub api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
+    pub signing_key: SigningKey,
     /// Name to id: indexes, not stored.
     names: BTreeMap<String, String>,
     endpoint_names: BTreeMap<String, String>,
@@ -193,6 +196,8 @@ pub enum Request {
     RevokeApiKey {
         name: String,
     },
+    /// The first one stays.
+    SetSigningKey(SigningKey),
 }
 
 impl Request {
@@ -255,6 +260,7 @@ pub enum Fact {
     ApiKeyRevoked {
         name: String,
     },
+    SigningKey(SigningKey),
 }
 
 /// What the caller gets once the facts are committed.
@@ -330,6 +336,8 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
         Request::DeleteEndpoint { id } => endpoints::delete(cluster, id),
         Request::CreateApiKey(key) => api_keys::create(cluster, key),
         Request::RevokeApiKey { name } => api_keys::revoke(cluster, name),
+        Request::SetSigningKey(_) if cluster.signing_key.is_set() => Ok((Vec::new(), Reply::Done)),
+        Request::SetSigningKey(key) => Ok((vec![Fact::SigningKey(*key)], Reply::Done)),
     }
 }
 
@@ -360,6 +368,7 @@ pub fn evolve(cluster: &mut Cluster, fact: &Fact) {
         Fact::EndpointDeleted { id } => cluster.drop_endpoint(id),
         Fact::ApiKey(key) => cluster.put_api_key(key.clone()),
         Fact::ApiKeyRevoked { name } => drop(Arc::make_mut(&mut cluster.api_keys).remove(name)),
+        Fact::SigningKey(key) => cluster.signing_key = *key,
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub mod api_key;
 mod jwt;
+pub mod signature;
 
 use std::collections::BTreeMap;
 

@@ -13,6 +13,7 @@ use everlog_engine::{
         key::{RunKey, WorkflowKey},
         reject::Reject,
         time::Time,
+        token::TaskToken,
     },
     cluster,
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
@@ -49,6 +50,7 @@ use tower::Service;
 use crate::api::backend::{Choice, NexusAnswered, QueueSeen, WorkerPage};
 use crate::api::{
     NoObserver, Shared,
+    auth::signature::Signer,
     backend::{
         ActivityPage, Backend, CallError, ClusterView, HistoryRead, Namespace, NamespaceChange,
         OperationPage, Order, Place, Poll, SchedulePage, SearchAttributesChange, WorkerShutdown,
@@ -577,4 +579,11 @@ impl Backend for Fake {
     ) -> Result<(), CallError> {
         Ok(())
     }
+}
+
+/// A token as a worker has it.
+pub(crate) fn signed(token: &TaskToken) -> Vec<u8> {
+    let mut bytes = token.encode();
+    Signer::of(&cluster::Cluster::initial(1)).sign(&mut bytes);
+    bytes
 }

@@ -13,7 +13,7 @@ use everlog_engine::{
         reject::Reject,
         stamp::Stamp,
     },
-    cluster::{self, Cluster, Reply, Request},
+    cluster::{self, Cluster, Reply, Request, SigningKey},
 };
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
 use everlog_raft_store::Payload;
@@ -145,6 +145,10 @@ impl Default for Founding {
 impl Founding {
     /// The first thing that is missing.
     fn next(&self, cluster: &Cluster) -> Option<Request> {
+        // First, so that a node that knows a namespace can sign its tokens.
+        if !cluster.signing_key.is_set() {
+            return Some(Request::SetSigningKey(SigningKey(rand::random())));
+        }
         self.namespaces.iter().find_map(|name| {
             let Ok(namespace) = cluster.namespace(name) else {
                 let request = RegisterNamespaceRequest {

@@ -39,6 +39,7 @@ UI_ROUTES = (
 )
 AS_A_PAGE = {"x-everlog-action": "1", "cookie": "_csrf=same", "x-csrf-token": "same"}
 PEER_PROTO = pathlib.Path(__file__).resolve().parents[3] / "proto" / "cluster.proto"
+SIGNATURE_BYTES = 32
 COLUMNS = ("none", "expired", "wrong key", "audience", "namespace", "too low", "right")
 
 
@@ -161,6 +162,35 @@ def task_token_of_another_namespace(site):
             for namespace in ("", "other", "default"):
                 equal(thief.code(method, namespace=namespace, task_token=token), DENIED.code, method)
     site.holder("default:worker").call("RespondWorkflowTaskCompleted", namespace="", task_token=token)
+
+
+@case
+def forged_task_token(site):
+    """Its bearer has the role, and knows all that a token says."""
+    token, worker = task_token(site, "forged"), site.holder("temporal-system:worker")
+    for forged in (token[:-SIGNATURE_BYTES], token[:-SIGNATURE_BYTES] + bytes(SIGNATURE_BYTES)):
+        assert worker.code("RespondWorkflowTaskCompleted", task_token=forged) != "Ok"
+    worker.call("RespondWorkflowTaskCompleted", task_token=token)
+
+
+@case
+def forged_callback_token(site):
+    """Only the handler that was given an operation completes it, or a writer of the operation's namespace."""
+    target = {"worker": {"namespace": "other", "task_queue": "handler"}}
+    site.holder("temporal-system:admin").call("CreateNexusEndpoint", spec={"name": "forged", "target": target})
+    operation = {"endpoint": "forged", "service": "s", "operation": "o"}
+    command = {"command_type": "COMMAND_TYPE_SCHEDULE_NEXUS_OPERATION"}
+    command["schedule_nexus_operation_command_attributes"] = operation
+    caller, handler = site.holder("default:write", "other:write"), site.holder("other:write", "default:read")
+    caller.call("RespondWorkflowTaskCompleted", task_token=task_token(site, "caller"), commands=[command])
+    task = handler.call("PollNexusTaskQueue", namespace="other", task_queue={"name": "handler"})
+    [(name, signed)] = task.request.start_operation.callback_header.items()
+    forged = signed.split(".")[0]
+    tries = ((handler, forged, DENIED.code), (handler, signed, "Ok"), (caller, forged, "Ok"))
+    for number, (who, token, code) in enumerate(tries):
+        start = {"workflow_id": f"backs-{number}", "workflow_type": {"name": "T"}, "task_queue": {"name": "backs"}}
+        start["completion_callbacks"] = [{"nexus": {"url": "temporal://system", "header": {name: token}}}]
+        equal(who.code("StartWorkflowExecution", namespace="other", request_id="r", **start), code, number)
 
 
 @case

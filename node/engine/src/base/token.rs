@@ -1,7 +1,7 @@
 //! Task tokens: what a worker hands back to say which task it means.
 //!
 //! A token names the run, the event, the attempt and one particular start of it. It is opaque to
-//! workers; a damaged or invented one does not decode.
+//! workers; a damaged one does not decode. The node signs it on its way out (`api/auth/signature.rs`).
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;

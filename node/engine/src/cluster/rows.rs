@@ -5,7 +5,7 @@ use std::{borrow::Cow, ops::Range};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiKey, Cluster, Endpoint, Fact, Member, Namespace, ShardPlacement, SlotMap, TaskQueueId,
+    ApiKey, Cluster, Endpoint, Fact, Member, Namespace, ShardPlacement, SigningKey, SlotMap, TaskQueueId,
     TaskQueueSettings,
     batches::{self, Batch},
     evolve,
@@ -36,6 +36,7 @@ enum Name {
     Batch(String, String),
     Endpoint(String),
     ApiKey(String),
+    SigningKey,
 }
 
 /// A row's content. Frozen, and appended to.
@@ -50,6 +51,7 @@ enum Object<'a> {
     Batch(Cow<'a, Batch>),
     Endpoint(Cow<'a, Endpoint>),
     ApiKey(Cow<'a, ApiKey>),
+    SigningKey(SigningKey),
 }
 
 /// The keys of all rows lie in here.
@@ -85,6 +87,7 @@ fn changed(cluster: &Cluster, fact: &Fact) -> Vec<Name> {
         }
         Fact::Endpoint(endpoint) => vec![Name::Endpoint(endpoint.id.clone())],
         Fact::ApiKey(ApiKey { name, .. }) | Fact::ApiKeyRevoked { name } => vec![Name::ApiKey(name.clone())],
+        Fact::SigningKey(_) => vec![Name::SigningKey],
         Fact::EndpointDeleted { id } => vec![Name::Endpoint(id.clone())],
     }
 }
@@ -106,6 +109,7 @@ impl Name {
             Name::Batch(namespace_id, job_id) => (b'b', &[namespace_id, job_id]),
             Name::Endpoint(id) => (b'e', &[id]),
             Name::ApiKey(name) => (b'k', &[name]),
+            Name::SigningKey => (b't', &[]),
         };
         let mut key = [START, &[letter]].concat();
         texts.iter().for_each(|text| push_text(&mut key, text));
@@ -137,6 +141,7 @@ impl Cluster {
                 Object::Batch(Cow::Borrowed(batches::find(self, namespace_id, job_id).ok()?))
             }
             Name::ApiKey(name) => Object::ApiKey(Cow::Borrowed(self.api_keys.get(name)?)),
+            Name::SigningKey => Object::SigningKey(Some(self.signing_key).filter(SigningKey::is_set)?),
             Name::Endpoint(id) => Object::Endpoint(Cow::Borrowed(self.endpoints.get(id)?)),
         })
     }
@@ -165,6 +170,7 @@ impl Cluster {
                 Object::TaskQueue(settings) => cluster.put_task_queue(settings.into_owned()),
                 Object::Batch(batch) => batches::put(&mut cluster, batch.into_owned()),
                 Object::ApiKey(key) => cluster.put_api_key(key.into_owned()),
+                Object::SigningKey(key) => cluster.signing_key = key,
                 Object::Endpoint(endpoint) => cluster.put_endpoint(endpoint.into_owned()),
             }
         }
@@ -187,7 +193,9 @@ pub(super) fn whole(cluster: &Cluster) -> std::collections::BTreeMap<Vec<u8>, Ve
     let names = cluster.members.keys().map(|id| Name::Member(*id));
     let names = names.chain(cluster.namespaces.keys().cloned().map(Name::Namespace));
     let names = names.chain(cluster.purges.keys().cloned().map(Name::Purge));
-    let names = names.chain([Name::Placement]).chain(cluster.api_keys.keys().cloned().map(Name::ApiKey));
+    let names = names
+        .chain([Name::Placement, Name::SigningKey])
+        .chain(cluster.api_keys.keys().cloned().map(Name::ApiKey));
     let names = names.chain(cluster.task_queues.keys().cloned().map(Name::TaskQueue));
     let names = names.chain(cluster.batches.keys().cloned().map(|(of, job)| Name::Batch(of, job)));
     let names = names.chain(cluster.endpoints.keys().cloned().map(Name::Endpoint)).chain([Name::Head]);

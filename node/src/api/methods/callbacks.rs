@@ -2,41 +2,27 @@
 
 use everlog_engine::{
     base::{access::Role, limits::Limits},
-    cluster::EndpointTarget,
     runs::nexus::callback::{OperationRef, SYSTEM_URL, TOKEN_HEADER},
 };
 use everlog_proto::api::common::v1::{Callback, callback};
 use tonic::Status;
 
-use crate::api::{
-    auth::{Caller, Need},
-    call::Scope,
-    checks::url,
-};
+use crate::api::{auth::Need, call::Scope, checks::url};
 
 /// `frontend.callbackURLMaxLength`
 const URL_BYTES_MAX: usize = 1000;
 /// `frontend.callbackHeaderMaxLength`
 const HEADER_BYTES_MAX: usize = 8 << 10;
 
-/// A callback completes an operation, and whoever reads that operation can write its token. So it needs `write` in the
-/// operation's namespace, unless an administrator has made this namespace the target of an endpoint.
+/// A callback completes an operation, and whoever reads that operation can write its token. So a token that the cluster
+/// has not signed for a handler needs `write` in the operation's namespace.
 pub(crate) fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
     let (caller, shared) = (&scope.call.caller, &scope.call.shared);
-    let leads_here = |target: &EndpointTarget| match target {
-        EndpointTarget::Worker { namespace_id, .. } => namespace_id == scope.namespace_id(),
-        EndpointTarget::External { .. } => false,
-    };
-    if callbacks.is_empty()
-        || matches!(caller, Caller::Trusted(_))
-        || shared.backend.cluster_state().endpoints.values().any(|endpoint| leads_here(&endpoint.spec.target))
-    {
-        return Ok(());
-    }
     for callback in callbacks {
         let Some(callback::Variant::Nexus(nexus)) = &callback.variant else { continue };
         let tokens = nexus.header.iter().filter(|(name, _)| name.eq_ignore_ascii_case(TOKEN_HEADER));
-        for operation in tokens.filter_map(|(_, token)| OperationRef::decode(token)) {
+        let unsigned = tokens.filter(|(_, token)| !shared.signer().has_signed(token));
+        for operation in unsigned.filter_map(|(_, token)| OperationRef::decode(token)) {
             let namespace = shared.backend.namespace_by_id(&operation.run.workflow.namespace_id);
             caller.check(shared, Need::Role(Role::Write), namespace.as_ref().map(|it| it.name.as_str()))?;
         }

@@ -97,6 +97,7 @@ fn damaged(run: &RunKey, error: &Damaged) -> Status {
 pub(crate) async fn workflow_task(shared: &Shared, task: &WorkflowTaskReply) -> Result<Bytes, Failure> {
     let span = &task.history;
     let mut response = task.response.clone();
+    shared.signer().sign(&mut response.task_token);
     let mut page = Page::default();
     let mut next = span.from;
     if span.from <= span.to {

@@ -69,10 +69,16 @@ pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQue
     to_home(&scope.call, scope.namespace_id(), &poll.queue, Repeat::Safe, |_| async move {
         let task = scope.call.shared.backend.poll_activity_task(poll.clone()).await?;
         let Some(mut task) = task else { return Ok(encode(&PollActivityTaskQueueResponse::default())) };
-        task.workflow_namespace = scope.namespace.name.clone();
+        hand_out(scope, &mut task);
         Ok(encode(&*task))
     })
     .await
+}
+
+/// Adds what the engine does not know to an activity task.
+pub(super) fn hand_out(scope: &Scope, task: &mut PollActivityTaskQueueResponse) {
+    task.workflow_namespace = scope.namespace.name.clone();
+    scope.call.shared.signer().sign(&mut task.task_token);
 }
 
 pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequest) -> Answer {
@@ -90,7 +96,9 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
     let (scope, poll) = (&scope, &poll);
     to_home(&scope.call, scope.namespace_id(), &poll.queue, Repeat::Safe, |_| async move {
         let task = scope.call.shared.backend.poll_nexus_task(poll.clone()).await?;
-        Ok(task.map_or_else(|| encode(&PollNexusTaskQueueResponse::default()), |task| encode(&*task)))
+        let Some(mut task) = task else { return Ok(encode(&PollNexusTaskQueueResponse::default())) };
+        scope.call.shared.signer().sign(&mut task.task_token);
+        Ok(encode(&*task))
     })
     .await
 }

@@ -33,7 +33,7 @@ use crate::api::{
     call::{Answer, Scope, encode},
     checks::{search_attributes, validate},
     methods::{
-        events,
+        events, poll,
         workflow::{ask, unexpected},
     },
     status,
@@ -76,7 +76,7 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
             _ => return Err(unexpected("workflow task completion").into()),
         };
         for task in &mut completed.response.activity_tasks {
-            task.workflow_namespace = scope.namespace.name.clone();
+            poll::hand_out(scope, task);
         }
         let next = match &completed.workflow_task {
             Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),

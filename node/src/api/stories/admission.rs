@@ -20,7 +20,7 @@ use crate::api::{
     checks::dynamic_config::DynamicConfig,
     http::Http,
     status::RpcStatus,
-    testing::{Fake, NAMESPACE, NAMESPACE_ID, OTHER, RUN_ID, namespace},
+    testing::{Fake, NAMESPACE, NAMESPACE_ID, OTHER, RUN_ID, namespace, signed},
 };
 
 pub(super) fn start() -> StartWorkflowExecutionRequest {
@@ -35,7 +35,7 @@ pub(super) fn start() -> StartWorkflowExecutionRequest {
 
 fn workflow_token(namespace_id: &str) -> Vec<u8> {
     let task = TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 7 };
-    TaskToken { run: WorkflowKey::new(namespace_id, "w").run(RUN_ID), task }.encode()
+    signed(&TaskToken { run: WorkflowKey::new(namespace_id, "w").run(RUN_ID), task })
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ use everlog_proto::api::{
 };
 use tonic::Code;
 
-use crate::api::testing::{Fake, NAMESPACE, NAMESPACE_ID, RUN_ID, Server, event};
+use crate::api::testing::{Fake, NAMESPACE, NAMESPACE_ID, RUN_ID, Server, event, signed};
 
 fn poll() -> PollWorkflowTaskQueueRequest {
     PollWorkflowTaskQueueRequest {
@@ -46,7 +46,7 @@ fn serve(task: WorkflowTaskReply, rows: Vec<Vec<i64>>) -> Server {
 
 async fn polled(server: &Server) -> (Vec<i64>, bool) {
     let task: PollWorkflowTaskQueueResponse = server.call("PollWorkflowTaskQueue", &poll()).await.unwrap();
-    assert_eq!(task.task_token, b"token");
+    assert!(task.task_token.starts_with(b"token"));
     let events = task.history.unwrap().events.iter().map(|event| event.event_id).collect();
     (events, !task.next_page_token.is_empty())
 }
@@ -132,12 +132,12 @@ async fn the_next_task_comes_with_the_answer_to_the_last() {
         run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
         task: TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 1 },
     };
-    let request = RespondWorkflowTaskCompletedRequest { task_token: token.encode(), ..Default::default() };
+    let request = RespondWorkflowTaskCompletedRequest { task_token: signed(&token), ..Default::default() };
     let response: RespondWorkflowTaskCompletedResponse =
         fake.serve().call("RespondWorkflowTaskCompleted", &request).await.unwrap();
     assert_eq!(response.reset_history_event_id, 9);
     let next = response.workflow_task.unwrap();
-    assert_eq!(next.task_token, b"token");
+    assert!(next.task_token.starts_with(b"token"));
     let events: Vec<i64> = next.history.unwrap().events.iter().map(|event| event.event_id).collect();
     assert_eq!(events, [3, 4, 5, 6]);
 }
@@ -149,7 +149,7 @@ async fn heartbeats_of_a_task_end() {
         run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
         task: TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 1 },
     };
-    let request = RespondWorkflowTaskCompletedRequest { task_token: token.encode(), ..Default::default() };
+    let request = RespondWorkflowTaskCompletedRequest { task_token: signed(&token), ..Default::default() };
     let server = fake.serve();
     let refused =
         server.call::<RespondWorkflowTaskCompletedResponse>("RespondWorkflowTaskCompleted", &request);
@@ -202,7 +202,7 @@ async fn an_activity_fails_as_an_application_does() {
         },
     };
     let request = RespondActivityTaskFailedRequest {
-        task_token: token.encode(),
+        task_token: signed(&token),
         failure: Some(Failure { message: "m".into(), ..Failure::default() }),
         ..Default::default()
     };
@@ -218,7 +218,7 @@ async fn an_answer_to_a_query_that_is_too_large_fails_the_query() {
     };
     let large = Payload { data: vec![0; 2 << 20], ..Payload::default() };
     let request = RespondQueryTaskCompletedRequest {
-        task_token: token.encode(),
+        task_token: signed(&token),
         completed_type: QueryResultType::Answered as i32,
         query_result: Some(Payloads { payloads: vec![large] }),
         ..Default::default()

@@ -31,8 +31,7 @@ use everlog_proto::{
 
 use super::{NexusDispatch, dispatch, failure, written};
 use crate::{
-    api::backend::NexusAnswered,
-    base::clock::Clock,
+    api::{auth::signature::Signer, backend::NexusAnswered},
     shells::{cluster, router::Router},
 };
 
@@ -75,7 +74,7 @@ pub async fn make(router: &Router, limits: &Limits, message: &Message, call: &Ca
     }
     let answered = match &endpoint.spec.target {
         EndpointTarget::Worker { namespace_id, queue } => {
-            let request = request(router.clock(), message, call, &endpoint.spec.name, within);
+            let request = request(router, message, call, &endpoint.spec.name, within);
             let task = NexusDispatch {
                 namespace_id: namespace_id.clone(),
                 queue: queue.clone(),
@@ -91,8 +90,8 @@ pub async fn make(router: &Router, limits: &Limits, message: &Message, call: &Ca
     outcome(&call.what, answered, limits.blob_bytes_max)
 }
 
-fn request(clock: &Clock, message: &Message, call: &Call, endpoint: &str, within: Duration) -> Request {
-    let now = clock.time();
+fn request(router: &Router, message: &Message, call: &Call, endpoint: &str, within: Duration) -> Request {
+    let (now, signer) = (router.clock().time(), Signer::of(&router.cluster().borrow()));
     let mut header: HashMap<String, String> = call.header.clone().into_iter().collect();
     header.insert("user-agent".into(), USER_AGENT.into());
     header.insert("request-timeout".into(), written(within));
@@ -111,7 +110,7 @@ fn request(clock: &Clock, message: &Message, call: &Call, endpoint: &str, within
                 request_id: request_id.clone(),
                 callback: SYSTEM_URL.into(),
                 payload: Some(input.clone().map_or_else(null, |input| input.0)),
-                callback_header: HashMap::from([(TOKEN_HEADER.to_owned(), callback.encode())]),
+                callback_header: HashMap::from([(TOKEN_HEADER.to_owned(), signer.callback_token(callback))]),
                 links: vec![link],
             })
         }

@@ -29,6 +29,8 @@ use crate::{
 pub const SYSTEM_URL: &str = "temporal://system";
 /// The header with the [`OperationRef`].
 pub const TOKEN_HEADER: &str = "temporal-callback-token";
+/// Parts it from its signature, which the node adds and verifies.
+pub const SIGNATURE_MARK: char = '.';
 /// The header in which a handler may say the operation's token, if the end is told before the start.
 pub const OPERATION_TOKEN_HEADER: &str = "nexus-operation-token";
 
@@ -72,6 +74,7 @@ impl OperationRef {
     }
 
     pub fn decode(text: &str) -> Option<OperationRef> {
+        let text = text.split(SIGNATURE_MARK).next()?;
         let digits: Vec<u32> = text.chars().map(|c| c.to_digit(16)).collect::<Option<_>>()?;
         let bytes: Vec<u8> =
             digits.chunks(2).map(|pair| pair.iter().fold(0, |n, d| n * 16 + d) as u8).collect();

@@ -84,7 +84,7 @@ pub(super) async fn authorize(
     request: &impl ApiRequest,
 ) -> Result<Option<Box<Attempt>>, Status> {
     let bytes = request.task_token().filter(|_| matches!(call.caller, Caller::Checked { .. }));
-    let token = bytes.and_then(|bytes| TaskToken::decode(bytes).ok());
+    let token = bytes.and_then(|bytes| call.shared.signer().task_token(bytes));
     authorize_in(call, request.namespace(), token.as_ref().map_or("", |token| &token.workflow().namespace_id))
         .await
 }
@@ -182,8 +182,8 @@ async fn namespace_of_token(
     if bytes.is_empty() {
         return Err(Status::invalid_argument("Task token not set on request."));
     }
-    let token =
-        TaskToken::decode(bytes).map_err(|_| Status::invalid_argument("Error deserializing task token."))?;
+    let token = shared.signer().task_token(bytes);
+    let token = token.ok_or_else(|| Status::invalid_argument("Error deserializing task token."))?;
     let namespace = shared.namespace_by_id(&token.workflow().namespace_id).await?;
     let differs = named.is_some_and(|named| named.id != namespace.id);
     if differs && shared.api(&namespace.name).token_namespace_enforced {
