@@ -65,6 +65,8 @@ pub const STICKY_POLLER_AWAY_MAX: Duration = Duration::from_secs(10);
 /// `matching.queryPollerUnavailableWindow`: a query that nobody could take after so long without a poller is
 /// refused a second before its time is up.
 pub const QUERY_POLLER_AWAY_MAX: Duration = Duration::from_secs(20);
+/// The rate that a worker has asked for binds other workers for this long after its last poll.
+const WORKER_RATE_KEPT: Duration = Duration::from_secs(10);
 /// After a match, repeated offers of the same task are ignored for this long.
 pub const MATCH_REMEMBERED: Duration = Duration::from_secs(5);
 /// Matches that are remembered at one queue; the oldest are forgotten first.
@@ -171,8 +173,8 @@ pub(crate) struct Queue {
     shut_down: VecDeque<(Time, String)>,
     /// The rate in force: the operator's, else the worker's.
     limit: Option<RateLimit>,
-    /// What workers have asked for last, in tasks a second.
-    worker_rate: Option<f64>,
+    /// The rate that a worker has asked for last.
+    worker_rate: Option<WorkerRate>,
     config: Arc<Config>,
     /// Whether the rate of the queue keeps tasks and polls apart.
     held_by_rate: bool,
@@ -181,6 +183,14 @@ pub(crate) struct Queue {
     /// When a poll was last here.
     polled_at: Option<Time>,
     used_at: Time,
+}
+
+#[derive(Debug)]
+struct WorkerRate {
+    per_second: f64,
+    worker: String,
+    /// From then on it ends as soon as polls wait of which none asks for a rate.
+    until: Time,
 }
 
 impl Queue {
@@ -235,7 +245,7 @@ impl Queue {
         self.settle(now, out);
     }
 
-    pub(crate) fn poll(&mut self, now: Time, poller: Poller, out: &mut VecDeque<Output>) {
+    pub(crate) fn poll(&mut self, now: Time, mut poller: Poller, out: &mut VecDeque<Output>) {
         self.used_at = now;
         if self.waiting.len() >= POLLS_WAITING_MAX {
             out.push_back(Output::PollerRefused { queue: self.key.clone(), poller });
@@ -245,10 +255,15 @@ impl Queue {
             out.push_back(Output::PollerTimedOut { queue: self.key.clone(), poller });
             return;
         }
-        if let (QueueKind::Activity, Some(rate)) = (self.key.kind, poller.max_tasks_per_second) {
-            self.worker_rate =
-                Some(rate).filter(|rate| rate.is_finite() && *rate >= 0.0).or(self.worker_rate);
-            self.limit(now);
+        let is_heeded = |rate: &f64| self.key.kind == QueueKind::Activity && rate.is_finite() && *rate >= 0.0;
+        poller.max_tasks_per_second = poller.max_tasks_per_second.filter(is_heeded);
+        match poller.max_tasks_per_second {
+            Some(per_second) => {
+                self.worker_rate =
+                    Some(WorkerRate { per_second, worker: poller.worker().to_owned(), until: now });
+                self.limit(now);
+            }
+            None => self.end_rate_of(now, poller.worker()),
         }
         self.seen(now, &poller);
         self.waiting.insert(now, poller);
@@ -292,6 +307,8 @@ impl Queue {
             self.polled_at = None;
             self.refuse_all(Refusal::NoPoller, out);
         }
+        self.end_rate_of(now, worker_instance_key);
+        self.settle(now, out);
     }
 
     /// Takes out the tasks that belong elsewhere.
@@ -337,6 +354,7 @@ impl Queue {
             // Polls and tasks wait together, so something holds them apart.
             let by_rate = if self.held_by_rate { self.limit.as_ref().map(RateLimit::next) } else { None };
             wake = wake.min(by_rate.unwrap_or_else(|| self.backlog.first_release()));
+            wake = wake.min(self.worker_rate_ends_at());
         } else if self.key.kind == QueueKind::Sticky {
             wake = wake.min(self.polled_at.unwrap_or(Time(0)) + STICKY_POLLER_AWAY_MAX);
         }
@@ -358,11 +376,12 @@ impl Queue {
                 is_used.then_some((priority, stats))
             })
             .collect();
+        let worker_rate = self.worker_rate.as_ref().map(|rate| rate.per_second);
         Description {
-            pollers: self.history.list(now, self.worker_rate),
+            pollers: self.history.list(now, worker_rate),
             stats: self.stats(now, None),
             stats_by_priority: by_priority,
-            worker_rate: self.worker_rate,
+            worker_rate,
         }
     }
 
@@ -375,6 +394,10 @@ impl Queue {
         }
         while let Some(task) = self.backlog.pop_expired(now) {
             self.late(now, task, out);
+        }
+        if self.worker_rate_ends_at() <= now {
+            self.worker_rate = None;
+            self.limit(now);
         }
         self.held_by_rate = false;
         while !self.waiting.is_empty() && !self.backlog.is_empty() {
@@ -449,8 +472,20 @@ impl Queue {
         !self.waiting.is_empty() || self.polled_at.is_some_and(lately)
     }
 
+    /// A rate ends only for a poll that does without it: workers that are busy for long find it as they left it.
+    fn worker_rate_ends_at(&self) -> Time {
+        let is_unwanted = !self.waiting.is_empty() && !self.waiting.asks_for_rate();
+        self.worker_rate.as_ref().filter(|_| is_unwanted).map_or(Time::NEVER, |rate| rate.until)
+    }
+
+    fn end_rate_of(&mut self, now: Time, worker: &str) {
+        if let Some(rate) = self.worker_rate.as_mut().filter(|rate| rate.worker == worker) {
+            rate.until = now;
+        }
+    }
+
     fn limit(&mut self, now: Time) {
-        match self.config.per_second.or(self.worker_rate) {
+        match self.config.per_second.or(self.worker_rate.as_ref().map(|rate| rate.per_second)) {
             Some(rate) => RateLimit::update(&mut self.limit, now, rate),
             None => self.limit = None,
         }
@@ -460,6 +495,9 @@ impl Queue {
         self.used_at = now;
         self.polled_at = Some(now);
         self.history.seen(now, poller);
+        if let Some(rate) = self.worker_rate.as_mut().filter(|_| poller.max_tasks_per_second.is_some()) {
+            rate.until = now + WORKER_RATE_KEPT;
+        }
     }
 
     fn has_shut_down(&self, now: Time, worker_instance_key: &str) -> bool {

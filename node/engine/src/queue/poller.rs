@@ -43,6 +43,11 @@ pub struct Poller {
 }
 
 impl Poller {
+    /// The best name that its worker has.
+    pub(super) fn worker(&self) -> &str {
+        if self.worker_instance_key.is_empty() { &self.identity } else { &self.worker_instance_key }
+    }
+
     pub(super) fn is_of(&self, worker_instance_key: &str) -> bool {
         !worker_instance_key.is_empty() && self.worker_instance_key == worker_instance_key
     }
@@ -52,6 +57,8 @@ impl Poller {
 pub(super) struct Waiting {
     polls: BTreeMap<PollId, Place>,
     ends: BTreeSet<(Time, PollId)>,
+    /// How many of the polls ask for a rate.
+    with_rate: usize,
 }
 
 #[derive(Debug)]
@@ -67,6 +74,7 @@ impl Waiting {
         let end = patience.min(now + LONG_POLL);
         self.remove(poller.id);
         self.ends.insert((end, poller.id));
+        self.with_rate += usize::from(poller.max_tasks_per_second.is_some());
         self.polls.insert(poller.id, Place { since: now, end, poller });
     }
 
@@ -86,6 +94,7 @@ impl Waiting {
     pub(super) fn remove(&mut self, id: PollId) -> Option<Poller> {
         let place = self.polls.remove(&id)?;
         self.ends.remove(&(place.end, id));
+        self.with_rate -= usize::from(place.poller.max_tasks_per_second.is_some());
         Some(place.poller)
     }
 
@@ -93,6 +102,10 @@ impl Waiting {
         let ids: Vec<PollId> =
             self.polls.iter().filter(|(_, place)| condition(&place.poller)).map(|(id, _)| *id).collect();
         ids.into_iter().filter_map(|id| self.remove(id)).collect()
+    }
+
+    pub(super) fn asks_for_rate(&self) -> bool {
+        self.with_rate > 0
     }
 
     pub(super) fn first_end(&self) -> Option<Time> {

@@ -1,6 +1,7 @@
 //! Stories: each line is a call at a moment, and below it stands what came out.
 
 mod fairness;
+mod workers;
 
 use std::{fmt::Write, time::Duration};
 
