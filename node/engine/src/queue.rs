@@ -18,6 +18,7 @@ mod owner;
 mod poller;
 mod rate;
 mod scaling;
+mod silence;
 mod task;
 
 #[cfg(test)]
@@ -38,6 +39,7 @@ use self::{
 use crate::{
     base::{
         fairness::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN},
+        key::RunKey,
         time::{Time, proto_duration},
     },
     deployment::WorkerVersion,
@@ -131,6 +133,12 @@ pub enum Output {
         queue: QueueKey,
         poller: Poller,
     },
+    /// Queries wait and nobody polls, but the workers may be busy with the tasks of these runs. If no worker holds
+    /// any of them, call [`Queues::workers_absent`].
+    Silent {
+        queue: QueueKey,
+        runs: Vec<RunKey>,
+    },
     TaskRefused {
         queue: QueueKey,
         task: Task,
@@ -159,6 +167,8 @@ pub enum Refusal {
     NoPoller,
     /// Nobody came for a Nexus request before its deadline.
     Expired,
+    /// A query has waited in vain, and nobody has polled for so long.
+    Silent(Duration),
 }
 
 /// One queue. After every call one of three holds: no task waits, no poll waits, or a rate keeps them apart.
@@ -182,6 +192,9 @@ pub(crate) struct Queue {
     scaling: Scaling,
     /// When a poll was last here.
     polled_at: Option<Time>,
+    /// If nobody polls until then, the workers are taken for absent.
+    absent_at: Time,
+    created_at: Time,
     used_at: Time,
 }
 
@@ -209,6 +222,8 @@ impl Queue {
             meters: Meters::default(),
             scaling: Scaling::default(),
             polled_at: None,
+            absent_at: now + silence::SILENCE_MAX,
+            created_at: now,
             used_at: now,
         };
         queue.limit(now);
@@ -328,6 +343,7 @@ impl Queue {
     pub(crate) fn expire(&mut self, now: Time, out: &mut VecDeque<Output>) {
         self.settle(now, out);
         self.backlog.sweep(now);
+        self.check_silence(now, out);
         self.forget_shutdowns(now);
         if self.worker_is_away(now) {
             self.refuse_all(Refusal::NoPoller, out);
@@ -350,6 +366,7 @@ impl Queue {
             return wake;
         }
         wake = wake.min(self.backlog.sweep_at());
+        wake = wake.min(self.queries_end_at());
         if !self.waiting.is_empty() {
             // Polls and tasks wait together, so something holds them apart.
             let by_rate = if self.held_by_rate { self.limit.as_ref().map(RateLimit::next) } else { None };
@@ -417,6 +434,9 @@ impl Queue {
             };
             self.seen(now, &poller);
             self.matched.insert(now, task.key.clone());
+            if matches!(self.key.kind, QueueKind::Workflow | QueueKind::Sticky) {
+                self.took(now, &poller, &task);
+            }
             self.meters.dispatched(now, task.priority());
             let backlog_count_hint = self.backlog.count() as i64;
             let poll_delta = self.poll_delta(now, since);
@@ -494,6 +514,7 @@ impl Queue {
     fn seen(&mut self, now: Time, poller: &Poller) {
         self.used_at = now;
         self.polled_at = Some(now);
+        self.absent_at = now + silence::SILENCE_MAX;
         self.history.seen(now, poller);
         if let Some(rate) = self.worker_rate.as_mut().filter(|_| poller.max_tasks_per_second.is_some()) {
             rate.until = now + WORKER_RATE_KEPT;

@@ -3,6 +3,8 @@
 //! Both ends run neighbouring versions of the same binary, so messages carry a kind and a version like
 //! everything that is stored.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use everlog_engine::{
     base::{
@@ -87,6 +89,7 @@ pub enum NodeMessage {
         scheduled_event_id: i64,
         query: Option<u64>,
         sticky: bool,
+        silence: Option<Duration>,
     },
     OfferRefused {
         run: RunKey,
@@ -189,6 +192,8 @@ pub enum NodeMessage {
         shard: u16,
         namespace_id: String,
     },
+    /// Answered with `Done` if a worker holds a workflow task of the run.
+    IsTaskHeld(RunKey),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -344,8 +349,8 @@ impl NodeMessage {
             Request::TakeWorkflowTask(take) => Some(NodeMessage::TakeWorkflowTask { workflow, take }),
             Request::TakeActivityTask(take) => Some(NodeMessage::TakeActivityTask { workflow, take }),
             Request::TakeQuery(take) => Some(NodeMessage::TakeQuery { workflow, take }),
-            Request::NoPoller { run_id, scheduled_event_id, query, sticky } => {
-                Some(NodeMessage::NoPoller { workflow, run_id, scheduled_event_id, query, sticky })
+            Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence } => {
+                Some(NodeMessage::NoPoller { workflow, run_id, scheduled_event_id, query, sticky, silence })
             }
             _ => None,
         }
@@ -400,7 +405,7 @@ impl WireTask {
 
 /// Why a queue will not keep a task, as far as its shard has to know.
 pub fn matters(reason: Refusal) -> bool {
-    matches!(reason, Refusal::Full | Refusal::NoPoller)
+    matches!(reason, Refusal::Full | Refusal::NoPoller | Refusal::Silent(_))
 }
 
 #[cfg(test)]

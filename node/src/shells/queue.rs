@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_engine::{
-    base::{reject::Reject, time::Time},
+    base::{key::RunKey, reject::Reject, time::Time},
     cluster::{TaskQueueId, TaskQueueSettings},
     deployment::{Directory, WorkerVersion, state::PolledQueue},
     queue::{
@@ -83,6 +83,9 @@ enum Message {
     },
     Gone {
         matched: Box<Match>,
+    },
+    WorkersAbsent {
+        key: QueueKey,
     },
     ShutDownWorker {
         key: QueueKey,
@@ -353,6 +356,7 @@ impl Shell {
                     self.queues.poll(now, &matched.queue, matched.poller);
                 }
             }
+            Message::WorkersAbsent { key } => self.queues.workers_absent(now, &key),
             Message::ShutDownWorker { key, worker_instance_key } => {
                 self.queues.shut_down_worker(now, &key, &worker_instance_key);
             }
@@ -398,9 +402,25 @@ impl Shell {
             Output::Match(matched) => self.take(matched),
             Output::PollerTimedOut { poller, .. } => self.answer(poller.id, Polled::Empty),
             Output::PollerRefused { poller, .. } => self.answer(poller.id, Polled::Refused),
+            Output::Silent { queue, runs } => self.look_for_workers(queue, runs),
             Output::TaskRefused { queue, task, reason: Refusal::Full } => self.send_back(&queue, task),
             Output::TaskRefused { task, reason, .. } => self.refuse(task, reason),
         }
+    }
+
+    /// Tells a queue if no worker holds a task of these runs. In doubt one does.
+    fn look_for_workers(&self, key: QueueKey, runs: Vec<RunKey>) {
+        let (router, back) = (self.router.clone(), self.back.clone());
+        tokio::spawn(async move {
+            for run in runs {
+                let shard = router.shard_of_slot(run.workflow.slot());
+                let held = messages::send(&router, shard, NodeMessage::IsTaskHeld(run)).await;
+                if !matches!(held, Ok(NodeReply::Gone)) {
+                    return;
+                }
+            }
+            let _ = back.send(Message::WorkersAbsent { key }).await;
+        });
     }
 
     fn answer(&mut self, id: PollId, polled: Polled) {

@@ -385,6 +385,11 @@ impl Sim {
                         self.poll_ends(by, None);
                     }
                 }
+                // The harder case: busy workers are taken for absent.
+                queue::Output::Silent { queue, .. } => {
+                    let clock = self.nodes[node].clock(self.now);
+                    self.nodes[node].queues.workers_absent(clock, &queue);
+                }
                 queue::Output::TaskRefused { queue, task, reason: queue::Refusal::Full } => {
                     let refusal = queue.has_no_room(task);
                     let shard = self.shard_of(&refusal.run.workflow);

@@ -99,7 +99,12 @@ impl Backlog {
         self.take(&place)
     }
 
-    /// Any task, out of turn.
+    /// Since when the oldest query waits.
+    pub(super) fn oldest_query(&self) -> Option<Time> {
+        self.ages.first().filter(|(rank, ..)| *rank == RANK_QUERY).map(|(_, queued_at, _)| *queued_at)
+    }
+
+    /// A task out of turn: the oldest query, if there is one.
     pub(super) fn pop_any(&mut self) -> Option<Task> {
         let place = self.tasks.first_key_value()?.0.clone();
         self.take(&place)

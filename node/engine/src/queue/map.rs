@@ -26,6 +26,8 @@ pub struct Queues {
     outputs: VecDeque<Output>,
     /// What operators have set, also for queues that are not in use.
     configs: BTreeMap<QueueKey, Arc<Config>>,
+    /// When queues last moved between nodes.
+    moved_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -133,6 +135,13 @@ impl Queues {
     pub fn match_failed(&mut self, now: Time, key: &QueueKey, task: &TaskKey) {
         if self.queues.contains_key(key) {
             self.with(now, key, |queue, _| queue.match_failed(task));
+        }
+    }
+
+    /// The answer to [`Output::Silent`]: no worker is busy.
+    pub fn workers_absent(&mut self, now: Time, key: &QueueKey) {
+        if self.queues.contains_key(key) {
+            self.with(now, key, |queue, out| queue.refuse_queries(now, out));
         }
     }
 
@@ -257,6 +266,9 @@ impl Queues {
     /// This node no longer is the home of these queues: polls get their empty answer and ask again where
     /// the queue is now; tasks are forgotten, since their shards will offer them there.
     pub fn close_where(&mut self, now: Time, mut moved: impl FnMut(&QueueKey) -> bool) {
+        self.moved_at = Some(now);
+        // Their wake-ups come too early then, which does no harm.
+        self.queues.values_mut().for_each(|entry| entry.queue.await_workers(now));
         let keys: Vec<QueueKey> = self.queues.keys().filter(|key| moved(key)).cloned().collect();
         for key in keys {
             self.with(now, &key, |queue, out| queue.close(out));
@@ -281,10 +293,12 @@ impl Queues {
     /// Lets `act` work on a queue, and brings the index of wake-ups and of polls up to date.
     fn with(&mut self, now: Time, key: &QueueKey, act: impl FnOnce(&mut Queue, &mut VecDeque<Output>)) {
         let first_output = self.outputs.len();
-        let configs = &self.configs;
+        let (configs, moved_at) = (&self.configs, self.moved_at);
         let entry = self.queues.entry(key.clone()).or_insert_with(|| {
             let config = configs.get(&key.of_version(None)).cloned().unwrap_or_default();
-            Entry { queue: Queue::new(key.clone(), now, config), wake: Time::NEVER }
+            let mut queue = Queue::new(key.clone(), now, config);
+            moved_at.into_iter().for_each(|at| queue.await_workers(at));
+            Entry { queue, wake: Time::NEVER }
         });
         act(&mut entry.queue, &mut self.outputs);
         for output in self.outputs.range(first_output..) {

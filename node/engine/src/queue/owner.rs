@@ -116,14 +116,15 @@ impl TaskKey {
     /// The word to the shard when the queue will not keep the task, if the shard then has something to decide.
     pub fn refused(&self, reason: Refusal) -> Option<Request> {
         let run_id = self.run.run_id.to_string();
+        let silence = if let Refusal::Silent(silence) = reason { Some(silence) } else { None };
         match (&self.task, reason) {
             (OfferedTask::Workflow { scheduled_event_id, sticky: true, .. }, Refusal::NoPoller) => {
                 let scheduled_event_id = *scheduled_event_id;
-                Some(Request::NoPoller { run_id, scheduled_event_id, query: None, sticky: true })
+                Some(Request::NoPoller { run_id, scheduled_event_id, query: None, sticky: true, silence })
             }
-            (OfferedTask::Query { id, sticky }, Refusal::NoPoller) => {
+            (OfferedTask::Query { id, sticky }, Refusal::NoPoller | Refusal::Silent(_)) => {
                 let (query, sticky) = (Some(*id), *sticky);
-                Some(Request::NoPoller { run_id, scheduled_event_id: 0, query, sticky })
+                Some(Request::NoPoller { run_id, scheduled_event_id: 0, query, sticky, silence })
             }
             _ => None,
         }

@@ -10,7 +10,7 @@ use everlog_proto::api::{
 };
 
 use super::{LONG_POLL, LONG_POLL_MARGIN};
-use crate::base::time::Time;
+use crate::base::{key::RunKey, time::Time};
 
 /// For how long a poller is listed after its last poll.
 const POLLER_LISTED: Duration = Duration::from_secs(5 * 60);
@@ -130,6 +130,8 @@ pub(super) struct PollerHistory {
 #[derive(Debug)]
 struct Seen {
     at: Time,
+    /// The run whose task its last poll ended with.
+    took: Option<RunKey>,
     version_capabilities: Option<WorkerVersionCapabilities>,
     deployment_options: Option<WorkerDeploymentOptions>,
 }
@@ -137,7 +139,7 @@ struct Seen {
 impl PollerHistory {
     pub(super) fn seen(&mut self, now: Time, poller: &Poller) {
         if let Some(seen) = self.pollers.get_mut(&poller.identity) {
-            seen.at = now;
+            (seen.at, seen.took) = (now, None);
             return;
         }
         if self.pollers.len() >= POLLERS_LISTED_MAX {
@@ -148,6 +150,7 @@ impl PollerHistory {
         }
         let seen = Seen {
             at: now,
+            took: None,
             version_capabilities: poller.version_capabilities.clone(),
             deployment_options: poller.deployment_options.clone(),
         };
@@ -156,6 +159,20 @@ impl PollerHistory {
 
     pub(super) fn len(&self) -> usize {
         self.pollers.len()
+    }
+
+    pub(super) fn took(&mut self, identity: &str, run: &RunKey) {
+        if let Some(seen) = self.pollers.get_mut(identity) {
+            seen.took = Some(run.clone());
+        }
+    }
+
+    /// The runs of the tasks after which workers did not poll again, the latest first.
+    pub(super) fn last_taken(&self, most: usize) -> Vec<RunKey> {
+        let taken = self.pollers.values().filter_map(|seen| Some((seen.at, seen.took.as_ref()?)));
+        let mut taken: Vec<_> = taken.collect();
+        taken.sort_unstable();
+        taken.into_iter().rev().take(most).map(|(_, run)| run.clone()).collect()
     }
 
     pub(super) fn forget(&mut self, identity: &str) {

@@ -76,6 +76,7 @@ impl Teller {
                 }
                 self.queues.configure(self.now, [(queue(), config)].into());
             }
+            "absent" => self.queues.workers_absent(self.now, &queue()),
             "describe" => self.describe(&queue()),
             "move-away" => self.queues.close_where(self.now, |_| true),
             other => panic!("unknown word {other}"),
@@ -101,6 +102,7 @@ impl Teller {
                     format!("{} to {}, {} behind", name(&m.task), m.poller.id, m.backlog_count_hint)
                 }
                 Output::PollerTimedOut { poller, .. } => format!("nothing for {}", poller.id),
+                Output::Silent { runs, .. } => format!("is a worker busy with {runs:?}?"),
                 Output::PollerRefused { poller, .. } => format!("{} refused", poller.id),
                 Output::TaskRefused { task, reason, .. } => format!("{} refused: {reason:?}", name(&task)),
             };

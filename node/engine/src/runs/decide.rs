@@ -95,9 +95,10 @@ pub fn decide(turn: &mut Turn<'_>, call: u64, request: &Request) -> Decided {
             workflow_task::complete(turn, token, request, namespaces)
         }
         Request::FailWorkflowTask { token, request } => workflow_task::fail(turn, token, request),
-        Request::NoPoller { scheduled_event_id, query, sticky, .. } => {
-            workflow_task::no_poller(turn, *scheduled_event_id, *query, *sticky)
+        Request::NoPoller { query: Some(id), sticky, silence, .. } => {
+            query::no_poller(turn, *id, *sticky, *silence)
         }
+        Request::NoPoller { scheduled_event_id, .. } => workflow_task::no_poller(turn, *scheduled_event_id),
 
         Request::TakeActivityTask(take) => activity::take(turn, take),
         Request::CompleteActivity { of, request } => activity::complete(turn, of, request),

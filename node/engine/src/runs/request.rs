@@ -1,6 +1,9 @@
 //! What can be asked of a workflow. Public requests are the API's own messages; the rest are ours.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use everlog_proto::api::{
     enums::v1::{
@@ -114,6 +117,8 @@ pub enum Request {
         scheduled_event_id: i64,
         query: Option<u64>,
         sticky: bool,
+        /// For how long nobody has polled, if the query is refused before its time is up.
+        silence: Option<Duration>,
     },
 
     // By workers.

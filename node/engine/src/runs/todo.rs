@@ -17,7 +17,7 @@ use crate::{
         execution::{Activity, Execution},
         message::Subject,
         nexus::{Attempts, Owed, callback},
-        volatile::Volatile,
+        volatile::{QUERY_PATIENCE, QueryState, Volatile},
     },
 };
 
@@ -244,7 +244,11 @@ pub fn wake_at_of_leader(execution: &Execution, volatile: &Volatile, now: Time) 
     let now = execution.own_time(now);
     let started = volatile.started.as_ref().map(|task| task.deadline);
     let started = started.filter(|_| !planted::is(Bug::HeldTaskForgotten));
-    let queries = volatile.queries.values().map(|query| query.deadline).min();
+    // A query that waits for a task asks the queue for workers when its patience ends.
+    let buffered = volatile.queries.values().filter(|query| query.state == QueryState::Buffered);
+    let impatient = buffered.map(|query| query.offered + QUERY_PATIENCE).filter(|at| *at > now);
+    let queries = volatile.queries.values().map(|query| query.deadline);
+    let queries = queries.chain(impatient).chain(volatile.task_stuck_at()).min();
     let updates = updates_wake_at(execution, volatile, now);
     let own =
         [started, queries, updates, earliest(execution, Some((volatile, now)))].into_iter().flatten().min();

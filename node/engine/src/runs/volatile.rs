@@ -3,7 +3,7 @@
 //! Who holds the running workflow task, which queries wait for an answer. After a change of leader the
 //! task is simply offered again and the old holder's token is refused; callers of queries ask again.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_proto::api::{
     enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, query::v1::WorkflowQuery,
@@ -19,6 +19,9 @@ use crate::{
     },
 };
 
+/// How long a query waits at least before it hears that no worker will answer it.
+pub const QUERY_PATIENCE: Duration = Duration::from_secs(2);
+
 #[derive(Clone, Debug, Default)]
 pub struct Volatile {
     /// The workflow task that a worker holds now.
@@ -28,6 +31,8 @@ pub struct Volatile {
     /// Queries waiting for a workflow task to carry them, or for a direct answer. By query id.
     pub queries: BTreeMap<u64, WaitingQuery>,
     pub next_query_id: u64,
+    /// The message of the last failure of a workflow task, until one is completed.
+    pub task_failure: Option<Arc<str>>,
     /// A workflow task that only updates need. It has ids, but nothing is written of it before it leads to
     /// something, or something else happens.
     pub speculative: Option<WorkflowTask>,
@@ -126,6 +131,14 @@ impl WaitingUpdate {
 }
 
 impl Volatile {
+    /// When queries have waited long enough for a worker that holds a task which has failed before. Most SDKs do not
+    /// report the second failure, and let the task time out.
+    pub fn task_stuck_at(&self) -> Option<Time> {
+        let task = self.started.as_ref().filter(|task| task.attempt > 1 && self.task_failure.is_some())?;
+        let asked = self.queries.values().map(|query| query.offered).min()?;
+        Some(asked.max(task.time) + QUERY_PATIENCE)
+    }
+
     /// Whether some update that the state has noted is not among those that wait here: its leader is new.
     pub fn has_forgotten(&self, updates: &Updates) -> bool {
         updates.admitted.keys().any(|id| self.updates.iter().all(|update| update.id != *id))

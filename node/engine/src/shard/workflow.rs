@@ -34,7 +34,7 @@ use crate::{
         set_back,
         todo::{self, OwedRow, Todo},
         versioning::Versioning,
-        volatile::{QueryState, Volatile},
+        volatile::{QUERY_PATIENCE, QueryState, Volatile},
     },
     subject::entry::Part,
 };
@@ -471,18 +471,22 @@ fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<
             Todo::Wake(_) => None,
         })
         .collect();
+    let task_waits = owed.first().is_some_and(|owed| matches!(owed.task, OfferedTask::Workflow { .. }));
     for (id, query) in &volatile.queries {
-        if let QueryState::Direct { sticky } = query.state {
-            let queue = match (&execution.tasks.sticky, sticky) {
-                (Some(sticky), true) => &sticky.queue,
-                _ => execution.task_queue(),
-            };
-            let task = OfferedTask::Query { id: *id, sticky };
-            let fairness = Fairness::default();
-            let deadline = (!sticky).then(|| execution.world_time(query.deadline) - LAST_CALL_BEFORE);
-            let scheduled_time = execution.world_time(query.offered);
-            owed.push(Owed { task, queue, scheduled_time, priority: 0, fairness, deadline });
-        }
+        let scheduled_time = execution.world_time(query.offered);
+        let last_call = execution.world_time(query.deadline) - LAST_CALL_BEFORE;
+        let (sticky, deadline) = match query.state {
+            QueryState::Direct { sticky } => (sticky, (!sticky).then_some(last_call)),
+            // No worker gets it this way, but the queue says if there is none.
+            QueryState::Buffered if task_waits && scheduled_time + QUERY_PATIENCE <= now => (false, None),
+            QueryState::Buffered | QueryState::Attached => continue,
+        };
+        let queue = match (&execution.tasks.sticky, sticky) {
+            (Some(sticky), true) => &sticky.queue,
+            _ => execution.task_queue(),
+        };
+        let (task, fairness) = (OfferedTask::Query { id: *id, sticky }, Fairness::default());
+        owed.push(Owed { task, queue, scheduled_time, priority: 0, fairness, deadline });
     }
     // In the order of tasks, so that one is found among many.
     owed.sort_unstable_by(|one, other| one.task.cmp(&other.task));

@@ -178,7 +178,7 @@ impl Story {
             "take" => self.take(id, &words),
             "finish" => self.finish(id, &words),
             "fail-task" => self.fail_task(id, &words),
-            "no-poller" => self.no_poller(id),
+            "no-poller" => self.no_poller(id, &words),
             "take-activity" => self.take_activity(id, &words),
             "complete-activity" | "fail-activity" | "cancel-activity" | "heartbeat" => {
                 self.activity(verb, id, &words)
@@ -597,7 +597,7 @@ impl Story {
         self.request(id, Request::FailWorkflowTask { token, request: Box::new(request) })
     }
 
-    fn no_poller(&mut self, id: &str) -> Result<Reply, Reject> {
+    fn no_poller(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {
         let Some(offer) = self.offered(id, |task| {
             matches!(task, OfferedTask::Workflow { sticky: true, .. } | OfferedTask::Query { .. })
         }) else {
@@ -611,7 +611,8 @@ impl Story {
             | OfferedTask::Nexus { .. } => unreachable!(),
         };
         let run_id = offer.run.run_id.to_string();
-        self.request(id, Request::NoPoller { run_id, scheduled_event_id, query, sticky })
+        let silence = word(words, "for").map(duration);
+        self.request(id, Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence })
     }
 
     fn take_activity(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {

@@ -98,10 +98,17 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
             NodeMessage::TakeStandaloneActivity { key, take } => {
                 answer_take(router, (key, StandaloneRequest::TakeActivity(take))).await
             }
-            NodeMessage::NoPoller { workflow, run_id, scheduled_event_id, query, sticky } => {
-                let request = Request::NoPoller { run_id, scheduled_event_id, query, sticky };
+            NodeMessage::NoPoller { workflow, run_id, scheduled_event_id, query, sticky, silence } => {
+                let request = Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence };
                 match router.call((workflow, request)).await {
                     Ok(_) => NodeReply::Done,
+                    Err(reject) => NodeReply::Reject(reject),
+                }
+            }
+            NodeMessage::IsTaskHeld(run) => {
+                match router.call((run.workflow, Request::Read { run_id: run.run_id.to_string() })).await {
+                    Ok(Reply::State(state)) if state.started.is_some() => NodeReply::Done,
+                    Ok(_) | Err(Reject::NotFound(_)) => NodeReply::Gone,
                     Err(reject) => NodeReply::Reject(reject),
                 }
             }

@@ -108,7 +108,7 @@ impl NexusRequests {
     pub(super) fn refuse(&mut self, id: u64, reason: Refusal) {
         let answered = match reason {
             Refusal::Expired => NexusAnswered::TimedOut,
-            Refusal::Full | Refusal::NoPoller => NexusAnswered::Moved,
+            Refusal::Full | Refusal::NoPoller | Refusal::Silent(_) => NexusAnswered::Moved,
         };
         self.answer(id, answered);
     }

@@ -237,12 +237,17 @@ def without_a_worker(t):
 
 @script
 def not_ready(t):
-    """Closed before any worker saw it; delayed start; a task that fails again and again."""
+    """Closed before any worker saw it; delayed start."""
     t.start()
     t.terminate()
     t.ask().join()
     t.start(t.other("delayed"), workflow_start_delay=seconds(60))
     t.ask(workflow_id=t.other("delayed"), timeout=3).join()
+
+
+@script
+def behind_a_broken_task(t):
+    """A task that fails again and again."""
     t.start()
     for _ in range(3):
         t.fail_task(t.poll())
@@ -320,9 +325,7 @@ def nobody_polls(t):
     t.step()
     t.ask(timeout=3).join()
     t.sleep(22)
-    begun = time.monotonic()
-    t.ask(timeout=4).join()
-    t.note("a second before the end", 2 < time.monotonic() - begun < 3.9)
+    t.ask(timeout=2.5).join()
     t.ask(timeout=0.7).join()
     t.signal()
     t.ask(timeout=2).join()

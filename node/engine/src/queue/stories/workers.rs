@@ -51,3 +51,54 @@ fn a_rate_outlasts_a_worker_that_is_busy() {
         expect![[""]],
     );
 }
+
+#[test]
+fn a_query_hears_soon_that_nobody_polls() {
+    check(
+        "
+        poll normal 1
+        cancel 1
+        offer normal query
+        at 30
+        offer normal query-2
+        at 40
+        ",
+        expect![[""]],
+    );
+}
+
+#[test]
+fn a_query_waits_for_a_worker_that_starts_or_is_busy() {
+    check(
+        "
+        offer normal a
+        offer normal query
+        at 5
+        poll normal 1
+        poll normal 2
+        offer normal query-2
+        at 12
+        poll normal 3
+        offer normal b
+        poll normal 4
+        absent normal
+        offer normal query-3
+        at 18
+        absent normal
+        ",
+        expect![[""]],
+    );
+}
+
+#[test]
+fn a_query_waits_longer_after_queues_have_moved() {
+    check(
+        "
+        move-away
+        at 1
+        offer normal query
+        at 30
+        ",
+        expect![[""]],
+    );
+}

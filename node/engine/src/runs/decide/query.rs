@@ -10,7 +10,10 @@ use std::time::Duration;
 
 use everlog_proto::api::{
     common::v1::{WorkflowExecution, WorkflowType},
-    enums::v1::{QueryRejectCondition, QueryResultType, TaskQueueKind, WorkflowExecutionStatus},
+    enums::v1::{
+        QueryRejectCondition, QueryResultType, TaskQueueKind, WorkflowExecutionStatus,
+        WorkflowTaskFailedCause,
+    },
     query::v1::{QueryRejected, WorkflowQuery, WorkflowQueryResult},
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{PollWorkflowTaskQueueResponse, RespondQueryTaskCompletedRequest},
@@ -24,7 +27,7 @@ use crate::{
         token::{TaskToken, TokenTask},
     },
     runs::{
-        decide::{Decided, workflow_task},
+        decide::{Decided, cause_name, workflow_task},
         reply::{HistorySpan, Reply, WorkflowTaskReply},
         request::TakeQuery,
         turn::Turn,
@@ -37,6 +40,8 @@ pub const TIMED_OUT: &str = "query timed out before a worker could process it";
 
 /// From this attempt on a failing workflow task is taken for broken, and queries are refused at once.
 const TASK_ATTEMPTS_BEFORE_REFUSAL: i32 = 3;
+/// A refusal repeats so much of a failure's message.
+const FAILURE_CHARS_MAX: usize = 500;
 
 pub fn query(
     turn: &mut Turn<'_>,
@@ -78,7 +83,7 @@ pub fn query(
 fn check_ready(turn: &Turn<'_>, deadline: Time) -> Result<(), Reject> {
     if turn.execution.has_completed_task() {
         let attempt = turn.execution.tasks.owed.as_ref().map_or(1, |task| task.attempt);
-        return if attempt >= TASK_ATTEMPTS_BEFORE_REFUSAL { Err(task_failing()) } else { Ok(()) };
+        return if attempt >= TASK_ATTEMPTS_BEFORE_REFUSAL { Err(task_failing(turn)) } else { Ok(()) };
     }
     if !turn.execution.is_running() {
         return Err(Reject::WorkflowNotReady(
@@ -90,11 +95,30 @@ fn check_ready(turn: &Turn<'_>, deadline: Time) -> Result<(), Reject> {
         return Err(Reject::WorkflowNotReady("Workflow task is not scheduled yet.".into()));
     }
     let attempt = turn.execution.tasks.owed.as_ref().map_or(1, |task| task.attempt);
-    if attempt >= TASK_ATTEMPTS_BEFORE_REFUSAL { Err(task_failing()) } else { Ok(()) }
+    if attempt >= TASK_ATTEMPTS_BEFORE_REFUSAL { Err(task_failing(turn)) } else { Ok(()) }
 }
 
-fn task_failing() -> Reject {
-    Reject::WorkflowNotReady("Unable to query workflow due to Workflow Task in failed state.".into())
+fn task_failing(turn: &Turn<'_>) -> Reject {
+    const FAILING: &str = "Unable to query workflow due to Workflow Task in failed state.";
+    let cause =
+        WorkflowTaskFailedCause::try_from(turn.execution.tasks.cause_of_last_failure).unwrap_or_default();
+    Reject::WorkflowNotReady(match &turn.volatile.task_failure {
+        Some(message) => format!("{FAILING} Last failure: {message}"),
+        None if cause == WorkflowTaskFailedCause::Unspecified => FAILING.to_owned(),
+        None => format!("{FAILING} Last failure: {}", cause_name(cause)),
+    })
+}
+
+pub fn note_failure(turn: &mut Turn<'_>, message: &str) {
+    turn.volatile.task_failure = Some(message.chars().take(FAILURE_CHARS_MAX).collect::<String>().into());
+}
+
+/// An attempt of the task has ended. Queries that wait hear what new ones would.
+pub fn refuse_if_failing(turn: &mut Turn<'_>) {
+    if turn.execution.tasks.next_attempt >= TASK_ATTEMPTS_BEFORE_REFUSAL {
+        let reason = task_failing(turn);
+        give_up(turn, &reason);
+    }
 }
 
 /// The sticky worker has not seen what came since its last task, and while the workflow is paused no task brings it.
@@ -137,6 +161,7 @@ pub fn release(turn: &mut Turn<'_>) {
 /// to a worker directly if there will be none.
 #[allow(clippy::disallowed_types, reason = "the API's message has this map; it is only looked up")]
 pub fn task_completed(turn: &mut Turn<'_>, results: &ApiMap<String, WorkflowQueryResult>) {
+    turn.volatile.task_failure = None;
     let attached: Vec<u64> = turn
         .volatile
         .queries
@@ -286,16 +311,24 @@ pub fn to_normal_queue(turn: &mut Turn<'_>, id: u64) {
 }
 
 /// Nobody polls the queue. If it is the normal one, there is nobody left to ask.
-pub fn no_poller(turn: &mut Turn<'_>, id: u64, sticky: bool) {
+pub fn no_poller(turn: &mut Turn<'_>, id: u64, sticky: bool, silence: Option<Duration>) -> Decided {
+    let waits = |query: &WaitingQuery| match query.state {
+        QueryState::Direct { sticky } => !sticky,
+        QueryState::Buffered => silence.is_some() && turn.volatile.started.is_none(),
+        QueryState::Attached => false,
+    };
     if sticky {
-        return to_normal_queue(turn, id);
-    }
-    let waits = |query: &WaitingQuery| query.state == QueryState::Direct { sticky: false };
-    if turn.volatile.queries.get(&id).is_some_and(waits)
+        to_normal_queue(turn, id);
+    } else if turn.volatile.queries.get(&id).is_some_and(waits)
         && let Some(query) = turn.volatile.queries.remove(&id)
     {
-        turn.answers.push((query.call, Err(Reject::FailedPrecondition(NO_POLLER.into()))));
+        let queue = turn.execution.task_queue();
+        let since =
+            silence.map(|silence| format!(": no poll of {queue:?} for at least {} s", silence.as_secs()));
+        let reason = format!("{NO_POLLER}{}", since.unwrap_or_default());
+        turn.answers.push((query.call, Err(Reject::FailedPrecondition(reason))));
     }
+    Ok(Some(Reply::Done))
 }
 
 /// Nobody will ever be able to answer.
@@ -313,6 +346,10 @@ pub fn wake(turn: &mut Turn<'_>) {
         if let Some(query) = turn.volatile.queries.remove(&id) {
             turn.answers.push((query.call, Err(Reject::DeadlineExceeded(TIMED_OUT.into()))));
         }
+    }
+    if turn.volatile.task_stuck_at().is_some_and(|at| at <= now) {
+        let reason = task_failing(turn);
+        give_up(turn, &reason);
     }
     if let Some(sticky) = turn.execution.tasks.sticky.clone() {
         let late: Vec<u64> = turn

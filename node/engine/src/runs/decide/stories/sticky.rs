@@ -74,3 +74,35 @@ fn a_query_that_nobody_polls_for_goes_to_the_normal_queue_and_is_refused_there()
         "#]],
     );
 }
+
+#[test]
+fn a_query_behind_a_task_hears_that_nobody_polls() {
+    check(
+        "
+        start order
+        query order
+        no-poller order for=6s
+        wait 2s
+        no-poller order for=8s
+        ",
+        expect![[""]],
+    );
+}
+
+#[test]
+fn a_query_hears_why_the_task_fails() {
+    check(
+        "
+        start order
+        take order
+        fail-task order division-by-zero
+        take order
+        query order
+        wait 2s
+        query order
+        fail-task order still-broken
+        query order
+        ",
+        expect![[""]],
+    );
+}

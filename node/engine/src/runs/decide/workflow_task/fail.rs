@@ -92,6 +92,9 @@ pub fn end_attempt(turn: &mut Turn<'_>, end: TaskEnd, failed: Option<WorkflowTas
     speculative::write(turn, failed.as_ref().map_or("", |failed| &failed.identity));
     let Some(task) = turn.execution.tasks.owed.clone() else { return };
     query::release(turn);
+    if let Some(failure) = failed.as_ref().and_then(|failed| failed.failure.as_ref()) {
+        query::note_failure(turn, &failure.message);
+    }
     let started = turn.volatile.started.clone();
     if task.written {
         let started_event_id = started.as_ref().map_or(0, |started| started.started_event_id);
@@ -129,6 +132,7 @@ pub fn end_attempt(turn: &mut Turn<'_>, end: TaskEnd, failed: Option<WorkflowTas
         _ => count_attempt(turn, task.attempt, off_sticky),
     }
     update::release(turn);
+    query::refuse_if_failing(turn);
 }
 
 /// The run is about to be paused: a task that nobody has taken yet is failed. If only updates had needed it, it
@@ -174,17 +178,12 @@ fn count_attempt(turn: &mut Turn<'_>, attempt: i32, off_sticky: bool) {
 }
 
 /// The queue has had no poller for a while. From a sticky queue the same task goes to the normal one, unwritten.
-pub fn no_poller(turn: &mut Turn<'_>, scheduled_event_id: i64, query: Option<u64>, sticky: bool) -> Decided {
-    match query {
-        Some(id) => query::no_poller(turn, id, sticky),
-        None => {
-            let task = pending(turn);
-            if turn.volatile.started.is_none()
-                && task.is_some_and(|task| task.scheduled_event_id == scheduled_event_id)
-            {
-                turn.volatile.moved_to_normal = true;
-            }
-        }
+pub fn no_poller(turn: &mut Turn<'_>, scheduled_event_id: i64) -> Decided {
+    let task = pending(turn);
+    if turn.volatile.started.is_none()
+        && task.is_some_and(|task| task.scheduled_event_id == scheduled_event_id)
+    {
+        turn.volatile.moved_to_normal = true;
     }
     Ok(Some(Reply::Done))
 }
