@@ -48,6 +48,7 @@ use crate::{
 pub use self::{
     config::Config,
     map::{BacklogStats, Description, Queues},
+    owner::returned,
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
     task::{Task, TaskKey},
 };
@@ -80,8 +81,8 @@ pub const TASK_LEASE: Duration = Duration::from_secs(12 * 60);
 pub const QUEUE_IDLE: Duration = Duration::from_secs(5 * 60);
 /// Polls of a worker that has shut down are answered empty for this long.
 pub const SHUTDOWN_REMEMBERED: Duration = Duration::from_secs(30);
-/// Workers whose shutdown one queue remembers.
-pub const SHUTDOWNS_REMEMBERED_MAX: usize = 1_000;
+/// Workers whose shutdown a node remembers.
+pub const SHUTDOWNS_REMEMBERED_MAX: usize = 100_000;
 
 /// Which queue: names are per namespace, and workflow and activity tasks never mix. Nor do versions of
 /// workers: what is one queue to its users is one for each version here.
@@ -179,8 +180,6 @@ pub(crate) struct Queue {
     matched: Matched,
     waiting: Waiting,
     history: PollerHistory,
-    /// Worker instances that have shut down, with the moment at which that is forgotten.
-    shut_down: VecDeque<(Time, String)>,
     /// The rate in force: the operator's, else the worker's.
     limit: Option<RateLimit>,
     /// The rate that a worker has asked for last.
@@ -214,7 +213,6 @@ impl Queue {
             matched: Matched::default(),
             waiting: Waiting::default(),
             history: PollerHistory::default(),
-            shut_down: VecDeque::new(),
             limit: None,
             worker_rate: None,
             config,
@@ -266,10 +264,6 @@ impl Queue {
             out.push_back(Output::PollerRefused { queue: self.key.clone(), poller });
             return;
         }
-        if self.has_shut_down(now, &poller.worker_instance_key) {
-            out.push_back(Output::PollerTimedOut { queue: self.key.clone(), poller });
-            return;
-        }
         let is_heeded = |rate: &f64| self.key.kind == QueueKind::Activity && rate.is_finite() && *rate >= 0.0;
         poller.max_tasks_per_second = poller.max_tasks_per_second.filter(is_heeded);
         match poller.max_tasks_per_second {
@@ -299,24 +293,17 @@ impl Queue {
         self.matched.remove(key);
     }
 
-    /// Ends the polls of a worker that stops. A sticky queue belongs to one worker: it ends altogether.
+    /// Ends the polls of a worker that stops. Its own sticky queue ends altogether.
     pub(crate) fn shut_down_worker(
         &mut self,
         now: Time,
         worker_instance_key: &str,
+        sticky: bool,
         out: &mut VecDeque<Output>,
     ) {
-        let sticky = self.key.kind == QueueKind::Sticky;
         for poller in self.waiting.remove_where(|p| sticky || p.is_of(worker_instance_key)) {
             self.history.forget(&poller.identity);
             out.push_back(Output::PollerTimedOut { queue: self.key.clone(), poller });
-        }
-        if !worker_instance_key.is_empty() {
-            self.forget_shutdowns(now);
-            if self.shut_down.len() == SHUTDOWNS_REMEMBERED_MAX {
-                self.shut_down.pop_front();
-            }
-            self.shut_down.push_back((now + SHUTDOWN_REMEMBERED, worker_instance_key.to_owned()));
         }
         if sticky {
             self.polled_at = None;
@@ -344,7 +331,6 @@ impl Queue {
         self.settle(now, out);
         self.backlog.sweep(now);
         self.check_silence(now, out);
-        self.forget_shutdowns(now);
         if self.worker_is_away(now) {
             self.refuse_all(Refusal::NoPoller, out);
         }
@@ -521,15 +507,10 @@ impl Queue {
         }
     }
 
-    fn has_shut_down(&self, now: Time, worker_instance_key: &str) -> bool {
-        !worker_instance_key.is_empty()
-            && self.shut_down.iter().any(|(until, worker)| *until > now && worker == worker_instance_key)
-    }
-
-    fn forget_shutdowns(&mut self, now: Time) {
-        while self.shut_down.front().is_some_and(|(until, _)| *until <= now) {
-            self.shut_down.pop_front();
-        }
+    /// Whether the shutdown of a worker changes anything here.
+    fn knows(&self, worker_instance_key: &str) -> bool {
+        self.waiting.has_poll_of(worker_instance_key)
+            || self.worker_rate.as_ref().is_some_and(|rate| rate.worker == worker_instance_key)
     }
 
     fn refuse_all(&mut self, reason: Refusal, out: &mut VecDeque<Output>) {

@@ -110,7 +110,10 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Waits at a queue whose home is here. None a moment before the caller gives up, or when the node stops or
     /// the worker shuts down. Dropping the call takes the poller out of the queue.
-    async fn poll_workflow_task(&self, poll: Poll) -> Result<Option<Box<WorkflowTaskReply>>, CallError>;
+    async fn poll_workflow_task(
+        &self,
+        poll: Poll,
+    ) -> Result<Option<(Box<WorkflowTaskReply>, Delivery)>, CallError>;
 
     async fn poll_activity_task(
         &self,
@@ -128,9 +131,8 @@ pub trait Backend: Send + Sync + 'static {
         answered: NexusAnswered,
     ) -> Result<bool, CallError>;
 
-    /// A worker stops: its polls at this queue, whose home is here, are answered empty, and a sticky
-    /// queue is given up at once.
-    async fn shutdown_worker(&self, worker: WorkerShutdown) -> Result<(), CallError>;
+    /// A worker stops: its polls are answered empty on all nodes, and its sticky queue is given up at once.
+    async fn shutdown_worker(&self, worker: WorkerShutdown);
 
     /// Sets rates and weights of a queue, for all nodes.
     async fn configure_task_queue(
@@ -336,13 +338,35 @@ pub struct Poll {
     pub deadline: Instant,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct WorkerShutdown {
     pub namespace_id: String,
-    pub queue: String,
-    pub sticky: bool,
-    pub identity: String,
+    /// Empty if it has none, as is the next.
+    pub sticky_queue: String,
     pub worker_instance_key: String,
+}
+
+/// Comes with a task on its way to a worker. If it is dropped unconfirmed, the task goes to the next poller.
+#[derive(Default)]
+pub struct Delivery(Option<Box<dyn FnOnce() + Send + Sync>>);
+
+impl Delivery {
+    pub fn new(undo: impl FnOnce() + Send + Sync + 'static) -> Delivery {
+        Delivery(Some(Box::new(undo)))
+    }
+
+    /// The task leaves this node: from here on a worker may have it.
+    pub fn confirm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        if let Some(undo) = self.0.take() {
+            undo();
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]

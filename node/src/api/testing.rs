@@ -52,7 +52,7 @@ use crate::api::{
     NoObserver, Shared,
     auth::signature::Signer,
     backend::{
-        ActivityPage, Backend, CallError, ClusterView, HistoryRead, Namespace, NamespaceChange,
+        ActivityPage, Backend, CallError, ClusterView, Delivery, HistoryRead, Namespace, NamespaceChange,
         OperationPage, Order, Place, Poll, SchedulePage, SearchAttributesChange, WorkerShutdown,
         WorkflowPage,
     },
@@ -363,11 +363,14 @@ impl Backend for Fake {
         Ok(rows.into_iter().take(read.rows_max).map(encoded).collect())
     }
 
-    async fn poll_workflow_task(&self, poll: Poll) -> Result<Option<Box<WorkflowTaskReply>>, CallError> {
+    async fn poll_workflow_task(
+        &self,
+        poll: Poll,
+    ) -> Result<Option<(Box<WorkflowTaskReply>, Delivery)>, CallError> {
         let deadline = poll.deadline;
         self.polls.lock().unwrap().push(poll);
         match &self.task {
-            Some(task) => Ok(Some(Box::new(task.clone()))),
+            Some(task) => Ok(Some((Box::new(task.clone()), Delivery::default()))),
             None => {
                 sleep_until(deadline - Duration::from_secs(1)).await;
                 Ok(None)
@@ -412,9 +415,7 @@ impl Backend for Fake {
         Ok(None)
     }
 
-    async fn shutdown_worker(&self, _worker: WorkerShutdown) -> Result<(), CallError> {
-        Ok(())
-    }
+    async fn shutdown_worker(&self, _worker: WorkerShutdown) {}
 
     async fn configure_task_queue(
         &self,

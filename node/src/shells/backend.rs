@@ -35,9 +35,9 @@ use tonic::{Status, metadata::MetadataMap};
 
 use crate::{
     api::backend::{
-        ActivityPage, Backend, CallError, Choice, ClusterView, HistoryRead, Namespace, NamespaceChange,
-        NexusAnswered, OperationPage, Place, Poll, QueueSeen, SchedulePage, SearchAttributesChange,
-        WorkerPage, WorkerShutdown, WorkflowPage,
+        ActivityPage, Backend, CallError, Choice, ClusterView, Delivery, HistoryRead, Namespace,
+        NamespaceChange, NexusAnswered, OperationPage, Place, Poll, QueueSeen, SchedulePage,
+        SearchAttributesChange, WorkerPage, WorkerShutdown, WorkflowPage,
     },
     base::time_skipping::TimeSkipping,
     host::Node,
@@ -62,7 +62,7 @@ pub struct NodeBackend {
 }
 
 impl NodeBackend {
-    async fn poll(&self, poll: Poll, kind: QueueKind) -> Result<Option<HandedOut>, CallError> {
+    async fn poll(&self, poll: Poll, kind: QueueKind) -> Result<Option<(HandedOut, Delivery)>, CallError> {
         let key = queue_key(&poll.namespace_id, &poll.queue, kind);
         let version = WorkerVersion::of_worker(poll.deployment.as_ref());
         if let Some(version) = &version {
@@ -88,7 +88,7 @@ impl NodeBackend {
             ..Poller::default()
         };
         match self.queues.poll(key, poller).await {
-            Polled::Task { mut task, backlog, poll_delta } => {
+            Polled::Task { mut task, backlog, poll_delta, delivery } => {
                 let decision = (poll_delta != 0)
                     .then_some(PollerScalingDecision { poll_request_delta_suggestion: poll_delta });
                 match &mut *task {
@@ -99,7 +99,7 @@ impl NodeBackend {
                     HandedOut::Activity(task) => task.poller_scaling_decision = decision,
                     HandedOut::Nexus(task) => task.poller_scaling_decision = decision,
                 }
-                Ok(Some(*task))
+                Ok(Some((*task, delivery)))
             }
             Polled::Empty => Ok(None),
             Polled::Refused => Err(Reject::Overloaded("too many polls wait at this node".into()).into()),
@@ -238,10 +238,13 @@ impl Backend for NodeBackend {
         Ok(history::read(&self.router, run, read).await?)
     }
 
-    async fn poll_workflow_task(&self, poll: Poll) -> Result<Option<Box<WorkflowTaskReply>>, CallError> {
+    async fn poll_workflow_task(
+        &self,
+        poll: Poll,
+    ) -> Result<Option<(Box<WorkflowTaskReply>, Delivery)>, CallError> {
         let kind = if poll.sticky { QueueKind::Sticky } else { QueueKind::Workflow };
         match self.poll(poll, kind).await? {
-            Some(HandedOut::Workflow(task)) => Ok(Some(task)),
+            Some((HandedOut::Workflow(task), delivery)) => Ok(Some((task, delivery))),
             _ => Ok(None),
         }
     }
@@ -252,7 +255,8 @@ impl Backend for NodeBackend {
     ) -> Result<Option<Box<PollActivityTaskQueueResponse>>, CallError> {
         let namespace = poll.namespace.clone();
         match self.poll(poll, QueueKind::Activity).await? {
-            Some(HandedOut::Activity(mut task)) => {
+            Some((HandedOut::Activity(mut task), delivery)) => {
+                delivery.confirm();
                 task.workflow_namespace = namespace;
                 Ok(Some(task))
             }
@@ -265,7 +269,10 @@ impl Backend for NodeBackend {
         poll: Poll,
     ) -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError> {
         match self.poll(poll, QueueKind::Nexus).await? {
-            Some(HandedOut::Nexus(task)) => Ok(Some(task)),
+            Some((HandedOut::Nexus(task), delivery)) => {
+                delivery.confirm();
+                Ok(Some(task))
+            }
             _ => Ok(None),
         }
     }
@@ -279,17 +286,8 @@ impl Backend for NodeBackend {
         Ok(self.queues.answer_nexus(namespace_id, id, answered).await)
     }
 
-    async fn shutdown_worker(&self, worker: WorkerShutdown) -> Result<(), CallError> {
-        let kinds: &[QueueKind] = if worker.sticky {
-            &[QueueKind::Sticky]
-        } else {
-            &[QueueKind::Workflow, QueueKind::Activity, QueueKind::Nexus]
-        };
-        for kind in kinds {
-            let key = queue_key(&worker.namespace_id, &worker.queue, *kind);
-            self.queues.shut_down_worker(key, worker.worker_instance_key.clone());
-        }
-        Ok(())
+    async fn shutdown_worker(&self, worker: WorkerShutdown) {
+        workers::shut_down(&self.router, worker).await;
     }
 
     async fn configure_task_queue(

@@ -14,6 +14,7 @@ use everlog_engine::{
         key::{RunKey, WorkflowKey},
         reject::Reject,
         time::Time,
+        token::TaskToken,
     },
     cluster::{self, work::Work},
     deployment::{DeploymentKey, Placement, WorkerVersion, request::DeploymentRequest},
@@ -43,7 +44,7 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    api::backend::{HistoryRead, NexusAnswered, QueueSeen},
+    api::backend::{HistoryRead, NexusAnswered, QueueSeen, WorkerShutdown},
     shells::{
         apart,
         audit::AuditCursor,
@@ -94,10 +95,8 @@ pub enum NodeMessage {
     OfferRefused {
         run: RunKey,
     },
-    ShutDownWorker {
-        queue: WireQueue,
-        worker_instance_key: String,
-    },
+    /// For every node.
+    ShutDownWorker(WorkerShutdown),
     /// One shard's part of a list.
     List {
         shard: u16,
@@ -194,6 +193,8 @@ pub enum NodeMessage {
     },
     /// Answered with `Done` if a worker holds a workflow task of the run.
     IsTaskHeld(RunKey),
+    /// The task with this token has reached no worker.
+    ReturnTask(TaskToken),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

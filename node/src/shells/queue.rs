@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_engine::{
-    base::{key::RunKey, reject::Reject, time::Time},
+    base::{key::RunKey, reject::Reject, time::Time, token::TaskToken},
     cluster::{TaskQueueId, TaskQueueSettings},
     deployment::{Directory, WorkerVersion, state::PolledQueue},
     queue::{
@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use crate::{
-    api::backend::NexusAnswered,
+    api::backend::{Delivery, NexusAnswered, WorkerShutdown},
     base::clock::Clock,
     shells::{
         deployments::polled_queue,
@@ -49,9 +49,9 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 const IDLE_WAKE: Duration = Duration::from_secs(60);
 
 /// What a poll came to.
-#[derive(Debug)]
 pub enum Polled {
     Task {
+        delivery: Delivery,
         task: Box<HandedOut>,
         backlog: i64,
         poll_delta: i32,
@@ -76,10 +76,12 @@ enum Message {
         id: PollId,
     },
     Taken {
-        id: PollId,
+        matched: Box<Match>,
         task: Box<HandedOut>,
-        backlog: i64,
-        poll_delta: i32,
+    },
+    /// A task that has reached no worker is owed again.
+    Returned {
+        matched: Box<Match>,
     },
     Gone {
         matched: Box<Match>,
@@ -87,10 +89,7 @@ enum Message {
     WorkersAbsent {
         key: QueueKey,
     },
-    ShutDownWorker {
-        key: QueueKey,
-        worker_instance_key: String,
-    },
+    ShutDownWorker(WorkerShutdown),
     Describe {
         key: QueueKey,
         all_versions: bool,
@@ -194,8 +193,8 @@ impl QueuesHandle {
         polled
     }
 
-    pub fn shut_down_worker(&self, key: QueueKey, worker_instance_key: String) {
-        let _ = self.local.inbox.try_send(Message::ShutDownWorker { key, worker_instance_key });
+    pub async fn shut_down_worker(&self, worker: WorkerShutdown) {
+        let _ = self.local.inbox.send(Message::ShutDownWorker(worker)).await;
     }
 
     /// All versions of a queue together, or only the key's.
@@ -345,9 +344,25 @@ impl Shell {
                 self.polls.remove(&id);
                 self.queues.cancel_poll(now, id);
             }
-            Message::Taken { id, task, backlog, poll_delta } => {
-                if let Some(reply) = self.polls.remove(&id) {
-                    let _ = reply.send(Polled::Task { task, backlog, poll_delta });
+            Message::Taken { matched, task } => {
+                let (id, backlog, poll_delta) =
+                    (matched.poller.id, matched.backlog_count_hint, matched.poll_delta);
+                // An SDK that stops reads no answer behind the first empty one, which has left already.
+                let has_stopped = self.queues.has_shut_down(&matched.queue, &matched.poller);
+                let delivery = self.delivery(matched, &task);
+                if has_stopped {
+                    drop(delivery);
+                    self.answer(id, Polled::Empty);
+                } else {
+                    self.answer(id, Polled::Task { task, backlog, poll_delta, delivery });
+                }
+            }
+            Message::Returned { matched } => {
+                let Match { queue, task, .. } = *matched;
+                self.queues.match_failed(now, &queue, &task.key);
+                match task.key.task {
+                    OfferedTask::Nexus { .. } => self.queues.offer(now, &queue, task),
+                    _ => self.handle(Message::Offer { key: queue, task }),
                 }
             }
             Message::Gone { matched } => {
@@ -357,8 +372,8 @@ impl Shell {
                 }
             }
             Message::WorkersAbsent { key } => self.queues.workers_absent(now, &key),
-            Message::ShutDownWorker { key, worker_instance_key } => {
-                self.queues.shut_down_worker(now, &key, &worker_instance_key);
+            Message::ShutDownWorker(WorkerShutdown { namespace_id, sticky_queue, worker_instance_key }) => {
+                self.queues.shut_down_worker(now, &namespace_id, &worker_instance_key, &sticky_queue);
             }
             Message::Describe { key, all_versions, reply } => {
                 let _ = reply.send(self.queues.describe(now, &key, all_versions));
@@ -444,16 +459,33 @@ impl Shell {
                 router.work_metrics().task_started(matched.queue.kind, waited);
             }
             let message = match taken {
-                Ok(Some(task)) => Message::Taken {
-                    id: matched.poller.id,
-                    task: Box::new(task),
-                    backlog: matched.backlog_count_hint,
-                    poll_delta: matched.poll_delta,
-                },
+                Ok(Some(task)) => Message::Taken { matched: Box::new(matched), task: Box::new(task) },
                 Ok(None) | Err(_) => Message::Gone { matched: Box::new(matched) },
             };
             let _ = back.send(message).await;
         });
+    }
+
+    /// If the poll ends before it has the task, the shard takes the task back, and the queue has it again.
+    fn delivery(&self, matched: Box<Match>, task: &HandedOut) -> Delivery {
+        let token = match task {
+            HandedOut::Workflow(task) => task.response.task_token.clone(),
+            HandedOut::Activity(task) => task.task_token.clone(),
+            HandedOut::Nexus(_) => Vec::new(),
+        };
+        let (router, back) = (self.router.clone(), self.back.clone());
+        Delivery::new(move || {
+            // There is no runtime when the node ends.
+            let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+            runtime.spawn(async move {
+                if let Ok(token) = TaskToken::decode(&token) {
+                    let shard = router.shard_of_slot(token.workflow().slot());
+                    // If the shard does not hear of it, the task times out.
+                    let _ = messages::send(&router, shard, NodeMessage::ReturnTask(token)).await;
+                }
+                let _ = back.send(Message::Returned { matched }).await;
+            });
+        })
     }
 
     /// A Nexus request is here already, unless its caller has given up.
@@ -461,10 +493,8 @@ impl Shell {
         let now = self.clock.time();
         match self.nexus.take(now, id) {
             Some(task) => self.handle(Message::Taken {
-                id: matched.poller.id,
+                matched: Box::new(matched),
                 task: Box::new(HandedOut::Nexus(Box::new(task))),
-                backlog: matched.backlog_count_hint,
-                poll_delta: matched.poll_delta,
             }),
             None => self.handle(Message::Gone { matched: Box::new(matched) }),
         }

@@ -18,9 +18,9 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    api::backend::{Choice, WorkerPage},
+    api::backend::{Choice, WorkerPage, WorkerShutdown},
     shells::{
-        messages::{NodeMessage, NodeReply},
+        messages::{NodeMessage, NodeReply, send_to_within},
         router::Router,
     },
 };
@@ -111,6 +111,15 @@ pub async fn describe(router: &Router, namespace_id: &str, key: &str) -> Result<
     }
     let found = part.words.first().and_then(worker::Word::heartbeat);
     found.ok_or_else(|| Reject::NotFound(format!("Worker {key} not found")))
+}
+
+/// Tells all nodes that a worker stops: its queues may live anywhere, and may move while its last polls are on their way.
+/// On a node that does not hear of it, the polls end when their time is up.
+pub async fn shut_down(router: &Router, worker: WorkerShutdown) {
+    let nodes = router.peers().known().into_iter().map(|(node, _)| node).chain([router.me()]);
+    let tell =
+        |node| send_to_within(router, node, NodeMessage::ShutDownWorker(worker.clone()), ANSWER_TIMEOUT);
+    futures::future::join_all(nodes.map(tell)).await;
 }
 
 async fn of_cluster(router: &Router, namespace_id: &str, wanted: Wanted) -> Part {

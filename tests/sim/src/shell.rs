@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::{reject::Reject, time::Time},
+    base::{reject::Reject, time::Time, token::TaskToken},
     queue::{self, Match, Poller, QueueKey, Task},
     runs::{
         reply::{HistorySpan, Reply},
@@ -479,7 +479,18 @@ impl Sim {
         };
         match self.nodes[node].polls.remove(&matched.poller.id) {
             Some(by) => self.poll_ends(by, Some(Box::new(task))),
-            None => self.coverage.hit("a task was handed out to a poller that had gone"),
+            None => {
+                self.coverage.hit("a task was handed out to a poller that had gone");
+                let clock = self.nodes[node].clock(self.now);
+                self.nodes[node].queues.match_failed(clock, &matched.queue, &matched.task.key);
+                let token = match &task {
+                    PolledTask::Workflow(task, _) => &task.task_token,
+                    PolledTask::Activity(task) => &task.task_token,
+                };
+                if let Some(request) = TaskToken::decode(token).ok().and_then(queue::returned) {
+                    self.send(Some(node), node, Message::request(request, Asker::Nobody));
+                }
+            }
         }
     }
 

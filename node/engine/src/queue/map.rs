@@ -8,7 +8,8 @@ use std::{
 use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 
 use super::{
-    Config, Output, PRIORITY_DEFAULT, PollId, Poller, QUEUES_MAX, Queue, QueueKey, Refusal, Task, TaskKey,
+    Config, Output, PRIORITY_DEFAULT, PollId, Poller, QUEUES_MAX, Queue, QueueKey, QueueKind, Refusal,
+    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Task, TaskKey,
 };
 use crate::{
     base::{outputs::take_next, time::Time},
@@ -28,6 +29,9 @@ pub struct Queues {
     configs: BTreeMap<QueueKey, Arc<Config>>,
     /// When queues last moved between nodes.
     moved_at: Option<Time>,
+    /// The workers that have shut down lately, by [`worker_hash`], and when each is forgotten.
+    shut_down: BTreeSet<u128>,
+    shutdowns: VecDeque<(Time, u128)>,
 }
 
 #[derive(Debug)]
@@ -81,6 +85,11 @@ impl Description {
     }
 }
 
+/// Stands for a worker, however long its key is.
+fn worker_hash(namespace_id: &str, worker_instance_key: &str) -> u128 {
+    xxhash_rust::xxh3::xxh3_128(format!("{namespace_id}\0{worker_instance_key}").as_bytes())
+}
+
 fn add_stats(sum: &mut TaskQueueStats, more: &TaskQueueStats) {
     let age = |stats: &TaskQueueStats| stats.approximate_backlog_age.map(|age| (age.seconds, age.nanos));
     if age(more) > age(sum) {
@@ -108,6 +117,11 @@ impl Queues {
 
     /// A worker waits for a task. The answer is a [`Output::Match`] or a [`Output::PollerTimedOut`].
     pub fn poll(&mut self, now: Time, key: &QueueKey, poller: Poller) {
+        self.forget_shutdowns(now);
+        if self.has_shut_down(key, &poller) {
+            self.outputs.push_back(Output::PollerTimedOut { queue: key.clone(), poller });
+            return;
+        }
         if !self.has_room_for(key) {
             self.outputs.push_back(Output::PollerRefused { queue: key.clone(), poller });
             return;
@@ -145,19 +159,46 @@ impl Queues {
         }
     }
 
-    /// A worker stops: its polls here get their empty answer now, and so do those that come late.
-    pub fn shut_down_worker(&mut self, now: Time, key: &QueueKey, worker_instance_key: &str) {
-        // It does not say of which version it is.
-        let first = key.of_version(None);
-        let versions = self.queues.range(first..).map(|(other, _)| other.clone());
-        let mut keys: Vec<QueueKey> = versions.take_while(|other| other.is_one_with(key)).collect();
-        if keys.is_empty() {
-            keys.push(key.clone());
+    /// A worker stops: its polls get their empty answer now, at whichever queue they wait, and so do those that come
+    /// late. Either name may be empty.
+    pub fn shut_down_worker(
+        &mut self,
+        now: Time,
+        namespace_id: &str,
+        worker_instance_key: &str,
+        sticky_queue: &str,
+    ) {
+        let hash = worker_hash(namespace_id, worker_instance_key);
+        if !worker_instance_key.is_empty() && self.shut_down.insert(hash) {
+            self.shutdowns.push_back((now + SHUTDOWN_REMEMBERED, hash));
         }
+        self.forget_shutdowns(now);
+        let is_own = |key: &QueueKey| key.kind == QueueKind::Sticky && *key.name == *sticky_queue;
+        let queues = self.queues.range(QueueKey::unversioned(namespace_id, "", QueueKind::Workflow)..);
+        let keys: Vec<QueueKey> = queues
+            .take_while(|(key, _)| *key.namespace_id == *namespace_id)
+            .filter(|(key, entry)| is_own(key) || entry.queue.knows(worker_instance_key))
+            .map(|(key, _)| key.clone())
+            .collect();
         for key in keys {
-            if self.has_room_for(&key) {
-                self.with(now, &key, |queue, out| queue.shut_down_worker(now, worker_instance_key, out));
-            }
+            self.with(now, &key, |queue, out| {
+                queue.shut_down_worker(now, worker_instance_key, is_own(&key), out)
+            });
+        }
+    }
+
+    /// Whether the worker behind a poll has said lately that it stops.
+    pub fn has_shut_down(&self, key: &QueueKey, poller: &Poller) -> bool {
+        !self.shut_down.is_empty()
+            && self.shut_down.contains(&worker_hash(&key.namespace_id, &poller.worker_instance_key))
+    }
+
+    fn forget_shutdowns(&mut self, now: Time) {
+        while let Some(&(until, hash)) = self.shutdowns.front()
+            && (until <= now || self.shutdowns.len() > SHUTDOWNS_REMEMBERED_MAX)
+        {
+            self.shutdowns.pop_front();
+            self.shut_down.remove(&hash);
         }
     }
 
@@ -210,7 +251,7 @@ impl Queues {
 
     /// The queues in which tasks wait, but for those of single workers.
     pub fn backlogs(&self, now: Time) -> impl Iterator<Item = BacklogStats> {
-        let shared = self.queues.iter().filter(|(key, _)| key.kind != super::QueueKind::Sticky);
+        let shared = self.queues.iter().filter(|(key, _)| key.kind != QueueKind::Sticky);
         shared.filter_map(move |(key, Entry { queue, .. })| {
             let (tasks, oldest) = queue.backlog.stats(None);
             Some(BacklogStats {

@@ -2,7 +2,10 @@
 
 use super::{Match, QueueKey, QueueKind, Refusal, Task, TaskKey};
 use crate::{
-    base::key::RunKey,
+    base::{
+        key::RunKey,
+        token::{TaskToken, TokenTask},
+    },
     runs::{
         request::{Request, Routed, TakeActivityTask, TakeQuery, TakeWorkflowTask},
         standalone::{
@@ -109,6 +112,20 @@ impl Match {
             }
         };
         (run.workflow.clone(), request).into()
+    }
+}
+
+/// The word to a shard that the task with this token has reached no worker. None if the shard keeps nothing of it.
+pub fn returned(token: TaskToken) -> Option<SubjectRequest> {
+    let named = token.workflow().clone();
+    match token.task {
+        TokenTask::Workflow { .. } | TokenTask::Activity { .. } => {
+            Some((named, Request::ReturnTask(token)).into())
+        }
+        TokenTask::StandaloneActivity { .. } => Some(
+            (StandaloneKey { kind: Kind::Activity, named }, StandaloneRequest::ReturnActivity(token)).into(),
+        ),
+        TokenTask::Query { .. } | TokenTask::Nexus { .. } => None,
     }
 }
 

@@ -104,6 +104,10 @@ impl Waiting {
         ids.into_iter().filter_map(|id| self.remove(id)).collect()
     }
 
+    pub(super) fn has_poll_of(&self, worker_instance_key: &str) -> bool {
+        self.polls.values().any(|place| place.poller.is_of(worker_instance_key))
+    }
+
     pub(super) fn asks_for_rate(&self) -> bool {
         self.with_rate > 0
     }

@@ -63,7 +63,10 @@ impl Teller {
             "cancel" => self.queues.cancel_poll(self.now, words[1].parse().unwrap()),
             "withdraw" => self.queues.withdraw(self.now, &queue(), &task(words[1], words[2]).key),
             "fail" => self.queues.match_failed(self.now, &queue(), &task(words[1], words[2]).key),
-            "shutdown" => self.queues.shut_down_worker(self.now, &queue(), words[2]),
+            "shutdown" => {
+                let sticky_queue = if words[1] == "sticky" { "q" } else { "" };
+                self.queues.shut_down_worker(self.now, "n", words[2], sticky_queue);
+            }
             "configure" => {
                 let mut config = Config {
                     per_second: number("rate"),
@@ -403,25 +406,25 @@ fn a_query_that_nobody_could_take_is_refused() {
 fn a_query_waits_on_if_there_was_a_worker_lately() {
     check(
         "
-        offer normal a
+        offer normal query-0
         poll normal 1
-        offer normal query deadline=20
-        at 25
+        offer normal query deadline=15
+        at 19
         poll normal 2
         offer normal query-2 deadline=46
         at 50
         ",
         expect![[r#"
-            offer normal a
+            offer normal query-0
             poll normal 1
-              0s a to 1, 0 behind
-            offer normal query deadline=20
-            at 25
+              0s query-0 to 1, 0 behind
+            offer normal query deadline=15
+            at 19
             poll normal 2
-              25s query to 2, 0 behind
+              19s query to 2, 0 behind
             offer normal query-2 deadline=46
             at 50
-              46s query-2 refused: NoPoller
+              39s query-2 refused: Silent(20s)
         "#]],
     );
 }
@@ -490,8 +493,8 @@ fn a_worker_that_shuts_down_gets_its_polls_back() {
             poll sticky 4 instance=x identity=x
             shutdown normal x
               0s nothing for 1
-            shutdown sticky x
               0s nothing for 4
+            shutdown sticky x
             describe normal
               worker at 0s, rate 100000
               y at 0s, rate 100000

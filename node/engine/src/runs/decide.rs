@@ -34,7 +34,7 @@ mod stories;
 use everlog_proto::api::enums::v1::WorkflowTaskFailedCause;
 
 use crate::{
-    base::{event, event::event_type, reject::Reject},
+    base::{event, event::event_type, reject::Reject, token::TokenTask},
     runs::{
         execution::Execution,
         fact::{Fact, Record},
@@ -95,6 +95,13 @@ pub fn decide(turn: &mut Turn<'_>, call: u64, request: &Request) -> Decided {
             workflow_task::complete(turn, token, request, namespaces)
         }
         Request::FailWorkflowTask { token, request } => workflow_task::fail(turn, token, request),
+        Request::ReturnTask(token) => {
+            match token.task {
+                TokenTask::Activity { .. } => activity::take_back(turn, token),
+                _ => workflow_task::take_back(turn, token),
+            }
+            Ok(Some(Reply::Done))
+        }
         Request::NoPoller { query: Some(id), sticky, silence, .. } => {
             query::no_poller(turn, *id, *sticky, *silence)
         }

@@ -30,7 +30,7 @@ use crate::{
         time::Time,
     },
     runs::{
-        execution::{Execution, begins_ahead},
+        execution::{Activity, Execution, begins_ahead},
         fact::{Change, Event, Fact, Record},
     },
 };
@@ -233,6 +233,9 @@ fn keep(execution: &mut Execution, record: &Record) {
 
         R::ActivityStarted { scheduled_event_id, attempt, start } => {
             activity::started(execution, *scheduled_event_id, *attempt, start)
+        }
+        R::ActivityReturned { scheduled_event_id } => {
+            activity::change(execution, *scheduled_event_id, Activity::take_back)
         }
         R::ActivityRetry { scheduled_event_id, attempt, scheduled_time, interval, failure, at } => {
             activity::change(execution, *scheduled_event_id, |activity| {

@@ -215,6 +215,10 @@ pub enum Record {
     },
     /// It is this time, and not as late as the run has it: what waits, waits from now on.
     SetBack(Time),
+    /// The attempt that was started has reached no worker.
+    ActivityReturned {
+        scheduled_event_id: i64,
+    },
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

@@ -111,6 +111,8 @@ pub enum Request {
     TakeWorkflowTask(TakeWorkflowTask),
     TakeActivityTask(TakeActivityTask),
     TakeQuery(TakeQuery),
+    /// The poll for which this task was taken had ended: no worker has seen it.
+    ReturnTask(TaskToken),
     /// No worker polls the queue of this task: a sticky one, or, of a query that cannot wait, the normal one.
     NoPoller {
         run_id: String,
@@ -259,7 +261,10 @@ pub enum TaskEnd {
 impl Request {
     /// Whether a client or a worker waits for what comes of it.
     pub fn is_waited_for(&self) -> bool {
-        !matches!(self, Request::Message(_) | Request::Delivered { .. } | Request::Wake)
+        !matches!(
+            self,
+            Request::ReturnTask(_) | Request::Message(_) | Request::Delivered { .. } | Request::Wake
+        )
     }
 
     /// A short name for metrics and stories.
@@ -289,6 +294,7 @@ impl Request {
             Request::TakeWorkflowTask(_) => "take_workflow_task",
             Request::TakeActivityTask(_) => "take_activity_task",
             Request::TakeQuery(_) => "take_query",
+            Request::ReturnTask(_) => "return_task",
             Request::NoPoller { .. } => "no_poller",
             Request::CompleteWorkflowTask { .. } => "workflow_task",
             Request::FailWorkflowTask { .. } => "workflow_task_failed",

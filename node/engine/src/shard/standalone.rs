@@ -380,6 +380,7 @@ fn decide(turn: &mut Turn<'_>, request: &StandaloneRequest) -> Result<Reply, Rej
         StandaloneRequest::Terminate(asked) => control::terminate(turn, asked),
         StandaloneRequest::Delete { .. } => Ok(control::delete(turn)),
         StandaloneRequest::TakeActivity(take) => Ok(activity::take(turn, take)),
+        StandaloneRequest::ReturnActivity(token) => Ok(activity::take_back(turn, token)),
         StandaloneRequest::CompleteActivity { of, request } => activity::complete(turn, of, request),
         StandaloneRequest::FailActivity { of, request } => activity::fail(turn, of, request),
         StandaloneRequest::CancelActivity { of, request } => activity::cancel(turn, of, request),

@@ -179,6 +179,10 @@ impl Story {
             "finish" => self.finish(id, &words),
             "fail-task" => self.fail_task(id, &words),
             "no-poller" => self.no_poller(id, &words),
+            // The task of a workflow, or of `workflow/activity`, has reached no worker.
+            "return" => self.token(id).and_then(|token| {
+                self.request(id.split('/').next().unwrap_or(id), Request::ReturnTask(token))
+            }),
             "take-activity" => self.take_activity(id, &words),
             "complete-activity" | "fail-activity" | "cancel-activity" | "heartbeat" => {
                 self.activity(verb, id, &words)

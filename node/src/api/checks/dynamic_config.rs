@@ -53,6 +53,8 @@ pub struct ApiLimits {
     pub build_id_bytes_max: usize,
     /// `matching.longPollExpirationInterval`
     pub poll_timeout: Duration,
+    /// `frontend.enableCancelWorkerPollsOnShutdown`
+    pub cancel_polls_on_shutdown: bool,
     /// `history.longPollExpirationInterval`
     pub history_poll_timeout: Duration,
     /// `system.enableTokenNamespaceEnforcement`
@@ -92,6 +94,7 @@ impl Default for ApiLimits {
             link_bytes_max: 4000,
             build_id_bytes_max: 255,
             poll_timeout: Duration::from_secs(60),
+            cancel_polls_on_shutdown: true,
             history_poll_timeout: Duration::from_secs(20),
             token_namespace_enforced: true,
             list_by_filter_disabled: false,
@@ -298,6 +301,7 @@ settings! {
     "frontend.disableListVisibilityByFilter" => api.list_by_filter_disabled: switch,
     "limit.workerBuildIdSize" => api.build_id_bytes_max: count,
     "matching.longPollExpirationInterval" => api.poll_timeout: duration,
+    "frontend.enableCancelWorkerPollsOnShutdown" => api.cancel_polls_on_shutdown: switch,
     "history.longPollExpirationInterval" => api.history_poll_timeout: duration,
     "system.enableTokenNamespaceEnforcement" => api.token_namespace_enforced: switch,
     "frontend.MaxConcurrentBatchOperationPerNamespace" => api.batches_max: count,

@@ -237,6 +237,7 @@ fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceRespo
                 async_update: true,
                 worker_heartbeats: true,
                 poller_autoscaling: true,
+                worker_poll_complete_on_shutdown: settings.api.cancel_polls_on_shutdown,
                 standalone_activities: true,
                 standalone_activity_start_delay: true,
                 standalone_activity_operator_commands: true,

@@ -44,7 +44,12 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     // Naming the poll is all that makes a second try safe: a task is given twice to one name only.
     to_home(&scope.call, scope.namespace_id(), &poll.queue, Repeat::Safe, |_| async move {
         match scope.call.shared.backend.poll_workflow_task(poll.clone()).await? {
-            Some(task) => events::workflow_task(&scope.call.shared, &task).await,
+            Some((task, delivery)) => {
+                let answer = events::workflow_task(&scope.call.shared, &task).await;
+                // A task whose history cannot be read must not go round in circles: it times out.
+                delivery.confirm();
+                answer
+            }
             None => Ok(encode(&PollWorkflowTaskQueueResponse::default())),
         }
     })

@@ -113,38 +113,18 @@ pub(crate) async fn partitions(scope: Scope, mut request: ListTaskQueuePartition
     }))
 }
 
-/// A worker says goodbye. Its queues may have homes on several nodes; each hears of it, and one that
-/// cannot be reached finds out by itself when the polls end.
+/// A worker says goodbye, and may wait for its polls to end.
 pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest) -> Answer {
-    if let Some(last) = &request.worker_heartbeat
-        && !scope.call.forwarded
-    {
-        scope.call.shared.backend.hear_workers(scope.namespace_id(), std::slice::from_ref(last));
+    let shared = &scope.call.shared;
+    if let Some(last) = &request.worker_heartbeat {
+        shared.backend.hear_workers(scope.namespace_id(), std::slice::from_ref(last));
     }
-    let queues = [(&request.sticky_task_queue, true), (&request.task_queue, false)];
-    for (queue, sticky) in queues {
-        let elsewhere = || {
-            let place = scope.call.shared.backend.locate(slot(scope.namespace_id(), queue));
-            scope.call.forwarded && !matches!(place, Place::Here(_))
-        };
-        if queue.is_empty() || elsewhere() {
-            continue;
-        }
-        let worker = WorkerShutdown {
-            namespace_id: scope.namespace.id.clone(),
-            queue: queue.clone(),
-            sticky,
-            identity: request.identity.clone(),
-            worker_instance_key: request.worker_instance_key.clone(),
-        };
-        let (scope, worker) = (&scope, &worker);
-        let told = to_home(&scope.call, scope.namespace_id(), queue, Repeat::Safe, |_| async move {
-            scope.call.shared.backend.shutdown_worker(worker.clone()).await?;
-            Ok(bytes::Bytes::new())
-        });
-        if let Err(status) = told.await {
-            tracing::debug!(queue, %status, "a queue did not hear that its worker stopped");
-        }
-    }
+    let ends_polls = shared.api(&scope.namespace.name).cancel_polls_on_shutdown;
+    let worker = WorkerShutdown {
+        namespace_id: scope.namespace.id.clone(),
+        sticky_queue: request.sticky_task_queue,
+        worker_instance_key: if ends_polls { request.worker_instance_key } else { String::new() },
+    };
+    shared.backend.shutdown_worker(worker).await;
     Ok(encode(&ShutdownWorkerResponse {}))
 }

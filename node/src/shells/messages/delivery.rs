@@ -105,6 +105,12 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                     Err(reject) => NodeReply::Reject(reject),
                 }
             }
+            NodeMessage::ReturnTask(token) => match everlog_engine::queue::returned(token) {
+                Some(request) => {
+                    router.call(request).await.map_or_else(NodeReply::Reject, |_| NodeReply::Done)
+                }
+                None => NodeReply::Done,
+            },
             NodeMessage::IsTaskHeld(run) => {
                 match router.call((run.workflow, Request::Read { run_id: run.run_id.to_string() })).await {
                     Ok(Reply::State(state)) if state.started.is_some() => NodeReply::Done,
@@ -120,9 +126,9 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                 router.no_room(refusal);
                 NodeReply::Done
             }
-            NodeMessage::ShutDownWorker { queue, worker_instance_key } => {
+            NodeMessage::ShutDownWorker(worker) => {
                 if let Some(queues) = router.queues() {
-                    queues.shut_down_worker(queue.key(), worker_instance_key);
+                    queues.shut_down_worker(worker).await;
                 }
                 NodeReply::Done
             }

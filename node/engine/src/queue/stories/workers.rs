@@ -18,7 +18,21 @@ fn a_rate_ends_when_its_worker_polls_without_it_or_shuts_down() {
         poll activity 4 instance=y
         shutdown activity x
         ",
-        expect![[""]],
+        expect![[r#"
+            offer activity a
+            offer activity b
+            offer activity c
+            offer activity d
+            poll activity 1 rate=0.01
+              0s a to 1, 3 behind
+            poll activity 2
+              0s b to 2, 2 behind
+            poll activity 3 rate=0.01 instance=x
+              0s c to 3, 1 behind
+            poll activity 4 instance=y
+            shutdown activity x
+              0s d to 4, 0 behind
+        "#]],
     );
 }
 
@@ -33,7 +47,15 @@ fn a_rate_binds_other_workers_until_its_own_has_gone() {
         cancel 1
         at 40
         ",
-        expect![[""]],
+        expect![[r#"
+            poll activity 1 rate=0 identity=slow
+            poll activity 2 identity=fast
+            offer activity a
+            at 20
+            cancel 1
+            at 40
+              30s a to 2, 0 behind
+        "#]],
     );
 }
 
@@ -48,7 +70,16 @@ fn a_rate_outlasts_a_worker_that_is_busy() {
         poll activity 2 rate=0.02
         at 60
         ",
-        expect![[""]],
+        expect![[r#"
+            offer activity a
+            offer activity b
+            poll activity 1 rate=0.02
+              0s a to 1, 1 behind
+            at 30
+            poll activity 2 rate=0.02
+            at 60
+              50s b to 2, 0 behind
+        "#]],
     );
 }
 
@@ -63,7 +94,16 @@ fn a_query_hears_soon_that_nobody_polls() {
         offer normal query-2
         at 40
         ",
-        expect![[""]],
+        expect![[r#"
+            poll normal 1
+            cancel 1
+            offer normal query
+            at 30
+              6s query refused: Silent(6s)
+            offer normal query-2
+            at 40
+              32s query-2 refused: Silent(32s)
+        "#]],
     );
 }
 
@@ -86,7 +126,30 @@ fn a_query_waits_for_a_worker_that_starts_or_is_busy() {
         at 18
         absent normal
         ",
-        expect![[""]],
+        expect![[r#"
+            offer normal a
+            offer normal query
+            at 5
+            poll normal 1
+              5s query to 1, 1 behind
+            poll normal 2
+              5s a to 2, 0 behind
+            offer normal query-2
+            at 12
+              11s is a worker busy with [n/a/r]?
+              12s is a worker busy with [n/a/r]?
+            poll normal 3
+              12s query-2 to 3, 0 behind
+            offer normal b
+            poll normal 4
+              12s b to 4, 0 behind
+            absent normal
+            offer normal query-3
+            at 18
+              18s is a worker busy with [n/b/r]?
+            absent normal
+              18s query-3 refused: Silent(6s)
+        "#]],
     );
 }
 
@@ -99,6 +162,35 @@ fn a_query_waits_longer_after_queues_have_moved() {
         offer normal query
         at 30
         ",
-        expect![[""]],
+        expect![[r#"
+            move-away
+            at 1
+            offer normal query
+            at 30
+              20s query refused: Silent(19s)
+        "#]],
+    );
+}
+
+#[test]
+fn a_shutdown_reaches_all_queues_also_those_that_are_not_there_yet() {
+    check(
+        "
+        poll activity 1 instance=x
+        poll activity 2 instance=y
+        shutdown normal x
+        poll normal 3 instance=x
+        poll sticky 4 instance=x
+        ",
+        expect![[r#"
+            poll activity 1 instance=x
+            poll activity 2 instance=y
+            shutdown normal x
+              0s nothing for 1
+            poll normal 3 instance=x
+              0s nothing for 3
+            poll sticky 4 instance=x
+              0s nothing for 4
+        "#]],
     );
 }

@@ -26,7 +26,7 @@ mod tests;
 
 pub use command::{check_options, normalise_start, request_cancel, schedule};
 pub use describe::pending_info;
-pub use dispatch::{priority, start_eagerly, take};
+pub use dispatch::{priority, start_eagerly, take, take_back};
 pub use failure::oversize;
 pub use options::update as update_options;
 pub use pause::{pause, unpause};

@@ -93,6 +93,16 @@ impl Activity {
         self.started = Some(start.clone());
     }
 
+    /// Whether the current attempt was started for this poll, at this time.
+    pub(crate) fn is_started_by(&self, request_id: &str, time: Time) -> bool {
+        self.started.as_ref().is_some_and(|start| start.request_id == request_id && start.time == time)
+    }
+
+    /// The current attempt has reached no worker.
+    pub(crate) fn take_back(&mut self) {
+        self.forget_attempt();
+    }
+
     /// Nobody holds an attempt any more.
     pub(crate) fn forget_attempt(&mut self) {
         self.started = None;

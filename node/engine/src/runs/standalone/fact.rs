@@ -117,6 +117,8 @@ pub enum ActivityFact {
         scheduled_time: Time,
         interval: Option<Duration>,
     },
+    /// The attempt that was started has reached no worker.
+    Returned,
 }
 
 /// What happens to a Nexus operation.
@@ -303,6 +305,7 @@ fn evolve_activity(body: &mut ActivityBody, start_time: Time, fact: &ActivityFac
                 body.sdk_version = sdk_version.clone();
             }
         }
+        ActivityFact::Returned => activity.take_back(),
         ActivityFact::Heartbeat { time, details } => {
             activity.heartbeat_time = Some(*time);
             activity.heartbeat_details = details.clone();

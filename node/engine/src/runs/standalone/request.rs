@@ -39,6 +39,8 @@ pub enum StandaloneRequest {
     },
 
     TakeActivity(TakeStandaloneActivity),
+    /// The poll for which this attempt was taken had ended: no worker has seen it.
+    ReturnActivity(TaskToken),
     CompleteActivity {
         of: AttemptRef,
         request: Box<RespondActivityTaskCompletedRequest>,
@@ -156,6 +158,7 @@ impl StandaloneRequest {
             | StandaloneRequest::OperationCalled { run_id, .. }
             | StandaloneRequest::CompleteOperation { run_id, .. } => run_id,
             StandaloneRequest::TakeActivity(take) => &take.run_id,
+            StandaloneRequest::ReturnActivity(token) => &token.run.run_id,
             StandaloneRequest::CompleteActivity { of, .. }
             | StandaloneRequest::FailActivity { of, .. }
             | StandaloneRequest::CancelActivity { of, .. }
@@ -171,6 +174,7 @@ impl StandaloneRequest {
     pub fn kind(&self) -> &'static str {
         match self {
             StandaloneRequest::StartActivity(_) => "start_activity",
+            StandaloneRequest::ReturnActivity(_) => "return_task",
             StandaloneRequest::Cancel(_) => "cancel",
             StandaloneRequest::Terminate(_) => "terminate",
             StandaloneRequest::Delete { .. } => "delete",

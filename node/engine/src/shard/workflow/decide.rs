@@ -496,6 +496,7 @@ fn named_run(request: &Request) -> &str {
         Request::TakeQuery(take) => &take.run_id,
         Request::CompleteWorkflowTask { token, .. }
         | Request::FailWorkflowTask { token, .. }
+        | Request::ReturnTask(token)
         | Request::AnswerQuery { token, .. } => &token.run.run_id,
         Request::CompleteActivity { of, .. }
         | Request::FailActivity { of, .. }

@@ -55,6 +55,17 @@ pub fn take(turn: &mut Turn<'_>, take: &TakeActivityTask) -> Decided {
     Ok(Some(Reply::ActivityTask(Box::new(task))))
 }
 
+/// No worker has seen the attempt: the same attempt waits for a worker again.
+pub fn take_back(turn: &mut Turn<'_>, token: &TaskToken) {
+    let TokenTask::Activity { scheduled_event_id, started, request_id, .. } = &token.task else { return };
+    let activity = turn.execution.activities.get(scheduled_event_id);
+    if turn.execution.is_running()
+        && activity.is_some_and(|activity| activity.is_started_by(request_id, *started))
+    {
+        turn.record(Record::ActivityReturned { scheduled_event_id: *scheduled_event_id });
+    }
+}
+
 /// Whether a worker of another version than the run is on offers to take an activity that belongs to that
 /// version: then the deployment has moved on, and the run has to move first.
 fn must_move_on(turn: &Turn<'_>, routed: &Routed) -> bool {

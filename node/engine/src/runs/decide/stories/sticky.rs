@@ -81,11 +81,15 @@ fn a_query_behind_a_task_hears_that_nobody_polls() {
         "
         start order
         query order
-        no-poller order for=6s
         wait 2s
         no-poller order for=8s
         ",
-        expect![[""]],
+        expect![[r#"
+            query order state: ! FailedPrecondition("no poller seen for task queue recently, worker may be down: no poll of \"q\" for at least 8 s")
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            todo: workflow task on q
+        "#]],
     );
 }
 
@@ -103,6 +107,47 @@ fn a_query_hears_why_the_task_fails() {
         fail-task order still-broken
         query order
         ",
-        expect![[""]],
+        expect![[r#"
+            query order state: ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: division-by-zero
+            query order state: ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: still-broken
+            ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: still-broken
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "division-by-zero"
+            todo: workflow task on q attempt 3
+        "#]],
+    );
+}
+
+#[test]
+fn a_task_that_reached_no_worker_goes_to_the_next() {
+    check(
+        "
+        start order
+        take order
+        signal order go
+        return order
+        finish order
+        take order request=next
+        finish order activity=a
+        take-activity order a
+        return order/a
+        take-activity order a request=next
+        complete-activity order a
+        ",
+        expect![[r#"
+            ! NotFound: Workflow task not found.
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowExecutionSignaled go
+            4 WorkflowTaskStarted
+            5 WorkflowTaskCompleted
+            6 ActivityTaskScheduled a
+            7 ActivityTaskStarted 6 attempt 1
+            8 ActivityTaskCompleted 6 started 7
+            9 WorkflowTaskScheduled on q
+            todo: workflow task on q
+        "#]],
     );
 }

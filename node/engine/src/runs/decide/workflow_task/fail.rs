@@ -68,6 +68,19 @@ pub(super) fn check_holder(turn: &Turn<'_>, token: &TaskToken) -> Result<(), Rej
     if holds { Ok(()) } else { Err(Reject::workflow_task_not_found()) }
 }
 
+/// No worker has seen the task: it is owed again, as after a change of leader.
+pub fn take_back(turn: &mut Turn<'_>, token: &TaskToken) {
+    if check_holder(turn, token).is_ok() {
+        turn.volatile.started = None;
+        query::release(turn);
+        update::release(turn);
+        if !turn.execution.tasks.buffered.is_empty() {
+            turn.flush_buffer();
+            super::schedule_if_needed(turn);
+        }
+    }
+}
+
 /// Fails the task that is being worked on, if there is one.
 pub fn fail_started(
     turn: &mut Turn<'_>,

@@ -74,6 +74,18 @@ pub fn take(turn: &mut Turn<'_>, take: &TakeStandaloneActivity) -> Reply {
     task(&turn.state).map_or(Reply::TaskGone, |task| Reply::ActivityTask(Box::new(task)))
 }
 
+/// No worker has seen the attempt: the same attempt waits for a worker again. A cancellation or reset that has come
+/// meanwhile waits for the end of that attempt.
+pub fn take_back(turn: &mut Turn<'_>, token: &TaskToken) -> Reply {
+    if let TokenTask::StandaloneActivity { started, request_id, .. } = &token.task
+        && turn.state.is_running()
+        && turn.state.activity().is_some_and(|body| body.activity.is_started_by(request_id, *started))
+    {
+        record(turn, ActivityFact::Returned);
+    }
+    Reply::Done
+}
+
 /// The attempt that a worker holds, as it is told to that worker.
 fn task(state: &Standalone) -> Option<PollActivityTaskQueueResponse> {
     let body = state.activity()?;
