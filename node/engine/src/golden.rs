@@ -46,6 +46,7 @@ golden! {
     rows_in_lists: Row = "list-row-1.bin";
     tallies: Tally = "tally-1.bin";
     what_rows_say_that_is_owed: OwedRow = "owed-row-1.bin";
+    slots_of_semaphores: crate::semaphore::Slot = "slot-1.bin";
     task_tokens: TaskToken = "task-token-1.bin";
 }
 
@@ -80,6 +81,7 @@ fn states_of_runs() {
         updates: sampler.make(),
         resets: sampler.make(),
         nexus: sampler.make(),
+        claim: sampler.make(),
         ..sampler.make()
     };
     check_golden(path!("execution-1.bin"), make, Execution::encode, Execution::decode);

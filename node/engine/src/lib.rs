@@ -13,6 +13,7 @@ mod golden;
 pub mod queue;
 pub mod runs;
 pub mod schedule;
+pub mod semaphore;
 pub mod shard;
 pub mod subject;
 #[cfg(any(test, feature = "testing"))]

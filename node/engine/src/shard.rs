@@ -13,6 +13,7 @@ mod held_back;
 mod outgoing;
 mod proposer;
 mod schedule;
+mod semaphore;
 mod standalone;
 #[cfg(test)]
 mod stories;
@@ -29,6 +30,7 @@ use self::{
     held_back::{HeldBack, Owner},
     proposer::Proposer,
     schedule::{Inbound, Schedule},
+    semaphore::Semaphore,
     standalone::Standalone,
     workflow::{Takeover, Workflow},
 };
@@ -213,6 +215,7 @@ pub struct Shard {
     schedules: Actors<Schedule>,
     deployments: Actors<Deployment>,
     standalones: Actors<Standalone>,
+    semaphores: Actors<Semaphore>,
     proposer: Proposer,
     held_back: HeldBack,
     /// Tasks that were held back and whose time has come. Each costs a read of its run.
@@ -230,6 +233,7 @@ impl Shard {
             schedules: Actors::default(),
             deployments: Actors::default(),
             standalones: Actors::default(),
+            semaphores: Actors::default(),
             proposer: Proposer::default(),
             held_back: HeldBack::default(),
             released: VecDeque::new(),
@@ -274,6 +278,7 @@ impl Shard {
             || self.schedules.is_busy()
             || self.deployments.is_busy()
             || self.standalones.is_busy()
+            || self.semaphores.is_busy()
     }
 
     /// Takes in one thing that happened.
@@ -292,7 +297,7 @@ impl Shard {
                 Subject::Schedule(key) => self.schedules.forget(now, call, key, proposer),
                 Subject::Deployment(key) => self.deployments.forget(now, call, key, proposer),
                 Subject::Standalone(key) => self.standalones.forget(now, call, key, proposer),
-                Subject::Entry { .. } => {}
+                Subject::Semaphore(_) | Subject::Entry { .. } => {}
             },
             Input::Answered { ask, answer } => {
                 if let Some((key, question)) = proposer.answered(ask) {
@@ -317,6 +322,7 @@ impl Shard {
                 self.held_back.moved(now);
                 self.workflows.forget_offers(now, proposer);
                 self.standalones.forget_offers(now, proposer);
+                self.semaphores.forget_offers(now, proposer);
             }
         }
     }
@@ -379,6 +385,10 @@ impl Shard {
             SubjectRequest::Deployment(key, request) => {
                 self.deployments.request(now, call, &key, request, world, proposer);
             }
+            SubjectRequest::Semaphore(verb, ticket) => {
+                let key = ticket.semaphore.clone();
+                self.semaphores.request(now, call, &key, (verb, ticket), world, proposer);
+            }
             SubjectRequest::Standalone(key, request) => {
                 self.standalones.request(now, call, &key, request, world, proposer);
             }
@@ -393,6 +403,7 @@ impl Shard {
                 Subject::Schedule(key) => self.schedules.committed(now, &key, proposer),
                 Subject::Deployment(key) => self.deployments.committed(now, &key, proposer),
                 Subject::Standalone(key) => self.standalones.committed(now, &key, proposer),
+                Subject::Semaphore(key) => self.semaphores.committed(now, &key, proposer),
                 // Nobody decides for it.
                 Subject::Entry { .. } => {}
             }
@@ -412,6 +423,7 @@ impl Shard {
         self.schedules.end_turn(now, world, proposer);
         self.deployments.end_turn(now, world, proposer);
         self.standalones.end_turn(now, world, proposer);
+        self.semaphores.end_turn(now, world, proposer);
         proposer.end_turn();
     }
 
@@ -432,6 +444,7 @@ impl Shard {
             self.schedules.wake_at(),
             self.deployments.wake_at(),
             self.standalones.wake_at(),
+            self.semaphores.wake_at(),
             self.held_back.wake_at(),
         ];
         actors.into_iter().flatten().min()
@@ -443,6 +456,7 @@ impl Shard {
         self.workflows.lead(&self.slots, world);
         self.schedules.lead(&self.slots, world);
         self.standalones.lead(&self.slots, world);
+        self.semaphores.lead(&self.slots, world);
         self.unseen = self.workflows.sleeping_slots().map(|slot| (slot, now)).collect();
         self.takeover = Takeover::of(&self.slots);
     }
@@ -453,6 +467,7 @@ impl Shard {
         calls.extend(self.schedules.follow());
         calls.extend(self.deployments.follow());
         calls.extend(self.standalones.follow());
+        calls.extend(self.semaphores.follow());
         self.proposer.follow(calls);
         self.held_back = HeldBack::default();
         self.takeover = Default::default();

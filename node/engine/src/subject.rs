@@ -13,10 +13,12 @@ use crate::{
     base::key::WorkflowKey,
     deployment::{DeploymentKey, request::DeploymentRequest},
     runs::{
+        message::{Body, Message},
         request::Request,
-        standalone::{StandaloneKey, request::StandaloneRequest},
+        standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     },
     schedule::{ScheduleKey, request::ScheduleRequest},
+    semaphore::{Holder, SemaphoreKey, Ticket, Verb},
 };
 
 /// What changes as a whole, and is set apart as a whole.
@@ -32,6 +34,7 @@ pub enum Subject {
         slot: u16,
         index: u64,
     },
+    Semaphore(SemaphoreKey),
 }
 
 /// A request together with its subject.
@@ -41,6 +44,7 @@ pub enum SubjectRequest {
     Schedule(ScheduleKey, ScheduleRequest),
     Deployment(DeploymentKey, DeploymentRequest),
     Standalone(StandaloneKey, StandaloneRequest),
+    Semaphore(Verb, Ticket),
 }
 
 impl Subject {
@@ -50,6 +54,7 @@ impl Subject {
             Subject::Schedule(key) => key.slot(),
             Subject::Deployment(key) => key.slot(),
             Subject::Standalone(key) => key.slot(),
+            Subject::Semaphore(key) => key.0.slot(),
             Subject::Entry { slot, .. } => *slot,
         }
     }
@@ -61,6 +66,7 @@ impl Subject {
             Subject::Schedule(key) => ("schedule", key.namespace_id(), key.schedule_id().to_owned()),
             Subject::Deployment(key) => ("deployment", key.namespace_id(), key.name().to_owned()),
             Subject::Standalone(key) => (key.kind.noun(), key.namespace_id(), key.id().to_owned()),
+            Subject::Semaphore(key) => ("limit", &key.0.namespace_id, key.name().to_owned()),
             Subject::Entry { index, .. } => ("entry", "", index.to_string()),
         }
     }
@@ -80,6 +86,21 @@ impl SubjectRequest {
             SubjectRequest::Schedule(key, _) => Subject::Schedule(key.clone()),
             SubjectRequest::Deployment(key, _) => Subject::Deployment(key.clone()),
             SubjectRequest::Standalone(key, _) => Subject::Standalone(key.clone()),
+            SubjectRequest::Semaphore(_, ticket) => Subject::Semaphore(ticket.semaphore.clone()),
+        }
+    }
+}
+
+/// A message as its receiver hears it.
+impl From<Message> for SubjectRequest {
+    fn from(message: Message) -> SubjectRequest {
+        match message.body {
+            Body::Ticket(verb, ticket) if !verb.is_for_holder() => SubjectRequest::Semaphore(verb, *ticket),
+            Body::Ticket(verb, ticket) if ticket.holder == Holder::StandaloneActivity => {
+                let key = StandaloneKey { kind: Kind::Activity, named: message.to };
+                SubjectRequest::Standalone(key, StandaloneRequest::Ticket(verb, ticket))
+            }
+            _ => SubjectRequest::Workflow(message.to.clone(), Request::Message(Box::new(message))),
         }
     }
 }

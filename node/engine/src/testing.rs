@@ -85,6 +85,7 @@ impl MemoryTables {
                         if let Some(Part::Deployment(it)) = prepared { it.prepared.as_ref() } else { None };
                     same(deployment::rows::apply(self, &change), expected, &change.key)?;
                 }
+                (Part::Semaphore(change), _) => crate::semaphore::rows::apply(self, &change),
                 (Part::Standalone(changes), prepared) => {
                     let prepared =
                         if let Some(Part::Standalone(prepared)) = prepared { &prepared[..] } else { &[] };

@@ -14,7 +14,7 @@ mod datetime;
 mod fields;
 mod filter;
 pub mod index;
-mod json;
+pub(crate) mod json;
 mod lexer;
 mod page;
 mod plan;

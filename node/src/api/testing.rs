@@ -307,7 +307,9 @@ impl Backend for Fake {
                 self.asked_alone.lock().unwrap().push(request);
                 Ok(Reply::Done)
             }
-            SubjectRequest::Schedule(..) | SubjectRequest::Deployment(..) => Err(CallError::NotHere),
+            SubjectRequest::Schedule(..) | SubjectRequest::Deployment(..) | SubjectRequest::Semaphore(..) => {
+                Err(CallError::NotHere)
+            }
         }
     }
 

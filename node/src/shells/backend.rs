@@ -10,6 +10,7 @@ use everlog_engine::{
     queue::{Description, Poller, QueueKey, QueueKind, RATE_PER_SECOND_DEFAULT},
     runs::{
         reply::{Reply, WorkflowTaskReply},
+        request::Request as RunRequest,
         standalone::{self},
     },
     schedule::{self},
@@ -185,6 +186,10 @@ impl Backend for NodeBackend {
     }
 
     async fn call(&self, shard: u64, request: SubjectRequest, deadline: Instant) -> Result<Reply, CallError> {
+        // It may start activities eagerly.
+        if matches!(request, SubjectRequest::Workflow(_, RunRequest::CompleteWorkflowTask { .. })) {
+            self.router.know_limits().await.map_err(|_| CallError::NotHere)?;
+        }
         // A leader that is leaving, or not in office yet, does nothing: the call may be made again, whatever it is.
         let serves = self.router.leads(shard as u16)
             && self.node.groups.get(shard).is_ok_and(|group| !group.is_closed());

@@ -1,12 +1,18 @@
 //! Everlog as a guest of the node: the machine, the shards, the queues and the public API, put together.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
-use everlog_engine::base::time::DURATION_MAX;
+use everlog_engine::{
+    base::time::DURATION_MAX,
+    cluster::{TaskQueueId, TaskQueueSettings},
+};
 use everlog_raft_store::Machine;
 use futures::{FutureExt as _, stream::BoxStream};
 use tokio::task::JoinHandle;
@@ -267,6 +273,7 @@ fn limits_of(
     clock: Clock,
     skips_time: bool,
 ) -> shard::LimitsOf {
+    let concurrency = Mutex::new(QueueConcurrency::default());
     Arc::new(move |namespace_id| {
         let cluster = view.borrow().clone();
         let mut limits = match cluster.namespace_by_id(namespace_id) {
@@ -276,6 +283,12 @@ fn limits_of(
         if limits.feature_level != cluster.feature_level {
             Arc::make_mut(&mut limits).feature_level = cluster.feature_level;
         }
+        if !cluster.task_queues.is_empty() {
+            let mut concurrency = concurrency.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(of_queues) = concurrency.of(&cluster.task_queues, namespace_id) {
+                Arc::make_mut(&mut limits).queue_concurrency = of_queues;
+            }
+        }
         if skips_time {
             Arc::make_mut(&mut limits).retention = DURATION_MAX;
         }
@@ -284,6 +297,28 @@ fn limits_of(
         }
         limits
     })
+}
+
+type QueueSettings = Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>;
+
+/// The concurrency limits of queues by namespace, made anew when the settings change.
+#[derive(Default)]
+struct QueueConcurrency {
+    settings: QueueSettings,
+    namespaces: BTreeMap<String, Arc<BTreeMap<String, u32>>>,
+}
+
+impl QueueConcurrency {
+    fn of(&mut self, settings: &QueueSettings, namespace_id: &str) -> Option<Arc<BTreeMap<String, u32>>> {
+        if !Arc::ptr_eq(&self.settings, settings) {
+            *self = QueueConcurrency { settings: settings.clone(), namespaces: BTreeMap::new() };
+            for (queue, limit) in settings.values().filter_map(|queue| Some((queue, queue.concurrency()?))) {
+                let limits = self.namespaces.entry(queue.namespace_id.clone()).or_default();
+                Arc::make_mut(limits).insert(queue.name.clone(), limit);
+            }
+        }
+        self.namespaces.get(namespace_id).cloned()
+    }
 }
 
 /// Queues live with the leaders of shards: when a leader changes, what is owed is offered again.

@@ -17,6 +17,7 @@ use everlog_engine::{
         request::Request,
         standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     },
+    semaphore::Verb,
 };
 use everlog_proto::api::enums::v1::{
     CancelExternalWorkflowExecutionFailedCause, SignalExternalWorkflowExecutionFailedCause,
@@ -67,6 +68,17 @@ impl Messenger {
     }
 
     async fn carry(&self, mut message: Message) -> Option<Message> {
+        // Also in a namespace that was deleted: its semaphores empty themselves so.
+        if let Body::Ticket(verb, _) = message.body {
+            return match tokio::time::timeout(ANSWER_TIMEOUT, self.ask(&message)).await {
+                Ok(Ok(outcome)) => message.sequel(&outcome),
+                _ if verb == Verb::Acquire => {
+                    self.router.offer_refused(&message.from);
+                    None
+                }
+                _ => None,
+            };
+        }
         let known = self.router.cluster().borrow().clone();
         let from = known.namespace_by_id(&message.from.workflow.namespace_id).ok()?;
         message.from_namespace = from.name.clone();
@@ -155,7 +167,7 @@ pub async fn hear(router: &Router, message: Message) -> Result<Outcome, Reject> 
             Err(reject) => Err(reject),
         };
     }
-    match router.call((message.to.clone(), Request::Message(Box::new(message)))).await? {
+    match router.call(message).await? {
         Reply::Message(outcome) => Ok(outcome),
         _ => Err(Reject::Internal("a message is answered with its outcome".into())),
     }

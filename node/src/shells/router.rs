@@ -79,6 +79,8 @@ struct Inner {
     unrecorded: Unrecorded,
     /// One change of the cluster at a time: each is decided on what the one before led to.
     cluster_changes: tokio::sync::Mutex<()>,
+    /// Set when this node has caught up with the cluster's state for the first time since its start.
+    cluster_known: OnceLock<()>,
 }
 
 impl Router {
@@ -113,8 +115,19 @@ impl Router {
                 backups: Backups::default(),
                 unrecorded: Unrecorded::default(),
                 cluster_changes,
+                cluster_known: OnceLock::new(),
             }),
         }
+    }
+
+    /// Returns when tasks may be handed out. A node that starts may have forgotten that the last changes of the
+    /// cluster were committed, and with them the concurrency limit of a queue.
+    pub async fn know_limits(&self) -> Result<(), Reject> {
+        if self.inner.cluster_known.get().is_none() {
+            Box::pin(crate::shells::cluster::refresh(self)).await?;
+            let _ = self.inner.cluster_known.set(());
+        }
+        Ok(())
     }
 
     /// Shards and queues know the router, so it hears of them after they have started.

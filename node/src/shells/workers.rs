@@ -113,8 +113,8 @@ pub async fn describe(router: &Router, namespace_id: &str, key: &str) -> Result<
     found.ok_or_else(|| Reject::NotFound(format!("Worker {key} not found")))
 }
 
-/// Tells all nodes that a worker stops: its queues may live anywhere, and may move while its last polls are on their way.
-/// On a node that does not hear of it, the polls end when their time is up.
+/// Tells all nodes that a worker stops: its queues may live anywhere, and may move while its last polls are on
+/// their way. On a node that does not hear of it, the polls end when their time is up.
 pub async fn shut_down(router: &Router, worker: WorkerShutdown) {
     let nodes = router.peers().known().into_iter().map(|(node, _)| node).chain([router.me()]);
     let tell =

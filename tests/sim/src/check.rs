@@ -6,6 +6,7 @@ mod deployments;
 mod expected;
 mod histories;
 mod index;
+mod limits;
 mod online;
 mod operations;
 mod pauses;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 /// What has to come up in a few hundred seeds, or a green run says little.
-const REQUIRED: [&str; 101] = [
+const REQUIRED: [&str; 103] = [
+    "an activity waited for a slot",
+    "a workflow waited for a slot",
     "a buffered event got its place",
     "a call to a handler was lost",
     "a call to a handler was made twice",

@@ -20,7 +20,9 @@ use everlog_proto::api::{
         StartChildWorkflowExecutionCommandAttributes, StartTimerCommandAttributes,
         command::Attributes as Attrs,
     },
-    common::v1::{ActivityType, Payload, Payloads, RetryPolicy, WorkflowExecution, WorkflowType},
+    common::v1::{
+        ActivityType, Payload, Payloads, RetryPolicy, SearchAttributes, WorkflowExecution, WorkflowType,
+    },
     enums::v1::{CommandType, EventType},
     failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo},
     history::v1::{HistoryEvent, history_event::Attributes},
@@ -120,6 +122,8 @@ pub struct Machine<'a> {
     programs: &'a [Program],
     program: Option<&'a Program>,
     input: Input,
+    /// A run that continues this one has them too.
+    search_attributes: Option<SearchAttributes>,
     /// The step of the program at which this run stands; it grows beyond `input.step`.
     step: usize,
     activities: BTreeMap<String, Activity>,
@@ -166,6 +170,7 @@ impl<'a> Machine<'a> {
             programs,
             program: None,
             input: Input::default(),
+            search_attributes: None,
             step: 0,
             activities: BTreeMap::new(),
             timers: BTreeMap::new(),
@@ -189,6 +194,7 @@ impl<'a> Machine<'a> {
                 self.program = self.programs.get(self.input.program);
                 self.step = self.input.step;
                 self.attempt = a.attempt;
+                self.search_attributes = a.search_attributes.clone();
                 let run = a.original_execution_run_id.get(..8).unwrap_or_default();
                 self.name = format!("{}-{run}", a.workflow_id);
             }
@@ -441,6 +447,7 @@ impl<'a> Machine<'a> {
                 let input = Input { step: index + 1, ..self.input.clone() };
                 let attributes = ContinueAsNewWorkflowExecutionCommandAttributes {
                     input: Some(input.encode()),
+                    search_attributes: self.search_attributes.clone(),
                     ..Default::default()
                 };
                 self.close(out, Attrs::ContinueAsNewWorkflowExecutionCommandAttributes(attributes));

@@ -15,6 +15,8 @@ use crate::rpc::Outcome;
 
 #[derive(Debug, Default)]
 pub struct Records {
+    /// What open runs have running under limits: themselves, and attempts of activities.
+    pub limited: std::collections::BTreeMap<RunKey, (usize, usize)>,
     pub ops: Vec<Op>,
     pub completions: Vec<Completion>,
     pub results: Vec<ActivityResult>,

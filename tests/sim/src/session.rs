@@ -5,14 +5,14 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use everlog_engine::{base::reject::Reject, runs::reply::Reply};
+use everlog_engine::{base::reject::Reject, runs::reply::Reply, semaphore::LIMIT_ATTRIBUTE};
 use everlog_engine::{
     base::{key::WorkflowKey, time::proto_duration},
     runs::request::{Request, Until},
     shard::World,
 };
 use everlog_proto::api::{
-    common::v1::{RetryPolicy, WorkflowExecution, WorkflowType},
+    common::v1::{Payload, RetryPolicy, SearchAttributes, WorkflowExecution, WorkflowType},
     enums::v1::{
         QueryRejectCondition, UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowIdConflictPolicy,
         WorkflowIdReusePolicy,
@@ -395,6 +395,10 @@ impl Sim {
             workflow_id_conflict_policy: conflict as i32,
             retry_policy,
             request_eager_execution: self.random.chance(0.2),
+            search_attributes: self.settings.workflow_limit.map(|limit| {
+                let limit = Payload { data: limit.to_string().into_bytes(), ..Payload::default() };
+                SearchAttributes { indexed_fields: [(LIMIT_ATTRIBUTE.to_owned(), limit)].into() }
+            }),
             ..Default::default()
         }
     }

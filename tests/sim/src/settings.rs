@@ -38,6 +38,9 @@ pub struct Settings {
     pub clock_skew: Duration,
     /// How far a follower may lag behind what is committed.
     pub apply_lag_ms_max: u64,
+    /// How many attempts of activities may run at once, and how many of the workflows that clients start.
+    pub activity_limit: Option<usize>,
+    pub workflow_limit: Option<usize>,
 }
 
 impl Settings {
@@ -75,6 +78,8 @@ impl Settings {
             outcome_lost: rate(random, 0.3),
             clock_skew: if random.chance(0.5) { Duration::ZERO } else { random.millis(1, 300) },
             apply_lag_ms_max: *random.pick(&[2, 20, 400]),
+            activity_limit: random.chance(0.25).then(|| random.between(1, 3)),
+            workflow_limit: random.chance(0.25).then(|| random.between(1, 4)),
         }
     }
 }

@@ -127,9 +127,9 @@ impl Sim {
             self.call_handler(node, message);
             return;
         }
-        let (workflow, request) = (message.to.clone(), Request::Message(Box::new(message.clone())));
+        let request = message.clone();
         let asker = Asker::Sender { node, life: self.nodes[node].life, message: Box::new(message) };
-        self.send(Some(node), node, Message::request((workflow, request), asker));
+        self.send(Some(node), node, Message::request(request, asker));
     }
 
     /// What became of a message is told to its sender, if its node still lives.
@@ -157,6 +157,9 @@ impl Sim {
         };
         if matches!(message.body, everlog_engine::runs::message::Body::ReleaseChild) {
             return;
+        }
+        if matches!(message.body, everlog_engine::runs::message::Body::Ticket(..)) {
+            return message.sequel(&outcome).into_iter().for_each(|next| self.post(node, next));
         }
         if let everlog_engine::runs::message::Subject::Operation(call) = message.subject {
             return self.own_call_answered(node, message, call, outcome);

@@ -90,7 +90,11 @@ impl Sim {
         let mut programs: Vec<Program> =
             (0..all).map(|i| Program::draw(&mut draw, i >= settings.workflows)).collect();
         program::add_children(&mut programs, &mut draw);
-        let limits = Arc::new(Limits::default());
+        let of_queue = settings.activity_limit.map(|limit| (crate::machine::QUEUE.to_owned(), limit as u32));
+        let limits = Arc::new(Limits {
+            queue_concurrency: Arc::new(of_queue.into_iter().collect()),
+            ..Limits::default()
+        });
         let mut sim = Sim {
             random: Random::of(settings.seed, 3),
             now: BEGIN,

@@ -2,7 +2,7 @@
 //! dynamic-config key under which users know it. Which of them users may change is the node's to say, and
 //! which are checked yet those of `docs/configuration.md`.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The limits in force for one namespace.
 #[derive(Clone, Debug, PartialEq)]
@@ -81,6 +81,8 @@ pub struct Limits {
     pub deletes_closed: bool,
     /// The cluster's feature level. A decision may yield no fact that came with a later one.
     pub feature_level: u32,
+    /// How many attempts of activities may run at once, by the name of their queue.
+    pub queue_concurrency: Arc<BTreeMap<String, u32>>,
     /// `system.enableEagerWorkflowStart`
     pub eager_workflow_start: bool,
     /// `system.enableActivityEagerExecution`
@@ -151,6 +153,7 @@ impl Default for Limits {
             retention: Duration::from_secs(24 * 60 * 60),
             deletes_closed: true,
             feature_level: 1,
+            queue_concurrency: Arc::default(),
             eager_workflow_start: true,
             eager_activities: true,
             updates_in_flight_max: 10,

@@ -78,6 +78,8 @@ bugs! {
         "what runs on its own and has ended can be completed again",
     PausedRunHandedOut "paused_run_handed_out"
         "the tasks that a run owed when it was paused are handed out",
+    SlotsForgotten "slots_forgotten"
+        "a new leader of a semaphore does not know who holds its slots",
     ReplicaDiffers "replica_differs"
         "a replica's fold is not the leader's",
 }

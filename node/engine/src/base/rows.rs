@@ -44,6 +44,10 @@ pub enum Kind {
     Visibility = b'V',
     /// Runs by the time at which something falls due.
     Wake = b'W',
+    /// The tickets of semaphores.
+    Semaphore = b'Y',
+    /// Semaphores that have something to say.
+    SemaphoreWake = b'Z',
     // In lower case the same of what runs on its own.
     /// Id to its latest run.
     StandaloneCurrent = b'c',

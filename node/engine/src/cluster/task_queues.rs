@@ -10,7 +10,10 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Fact, Reply};
-use crate::base::{reject::Reject, stamp::Stamp, time::Time};
+use crate::{
+    base::{reject::Reject, stamp::Stamp, time::Time},
+    semaphore::{QUEUE_LIMIT_KEY, SLOTS_MAX},
+};
 
 /// Queues with settings of their own, in one namespace.
 pub const TASK_QUEUES_SET_MAX: usize = 10_000;
@@ -51,6 +54,11 @@ pub struct RateSetting {
 impl TaskQueueSettings {
     pub fn id(&self) -> TaskQueueId {
         (self.namespace_id.clone(), self.name.clone(), self.kind)
+    }
+
+    /// How many of its tasks may run at once.
+    pub fn concurrency(&self) -> Option<u32> {
+        self.weights.get(QUEUE_LIMIT_KEY).map(|limit| *limit as u32)
     }
 
     /// As the API shows them.
@@ -139,6 +147,14 @@ fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
     }
     check_text("Identity", &request.identity)?;
     check_weights(request)?;
+    if let Some(limit) = request.set_fairness_weight_overrides.get(QUEUE_LIMIT_KEY) {
+        if request.task_queue_type != TaskQueueType::Activity as i32 {
+            return Err(invalid(format!("{QUEUE_LIMIT_KEY} can be set on activity task queues only.")));
+        }
+        if limit.fract() != 0.0 || *limit > SLOTS_MAX as f32 {
+            return Err(invalid(format!("{QUEUE_LIMIT_KEY} must be a whole number from 1 to {SLOTS_MAX}.")));
+        }
+    }
     if request.task_queue.starts_with(PARTITION_PREFIX) {
         let name = &request.task_queue;
         return Err(invalid(format!("task queue family name cannot have prefix {PARTITION_PREFIX} {name}")));

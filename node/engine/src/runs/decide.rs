@@ -8,6 +8,7 @@ pub mod attributes;
 pub mod callback;
 pub mod cancel;
 pub mod child;
+pub mod claim;
 pub mod command;
 pub mod continue_as_new;
 pub mod delete;

@@ -33,6 +33,7 @@ use crate::{
         execution::{Activity, Execution, begins_ahead},
         fact::{Change, Event, Fact, Record},
     },
+    semaphore::Holder,
 };
 
 /// Folds all facts of one change and counts the version.
@@ -234,6 +235,10 @@ fn keep(execution: &mut Execution, record: &Record) {
         R::ActivityStarted { scheduled_event_id, attempt, start } => {
             activity::started(execution, *scheduled_event_id, *attempt, start)
         }
+        R::Claim { holder: Holder::Activity(scheduled_event_id), claim } => {
+            activity::change(execution, *scheduled_event_id, |activity| activity.set_claim(claim.as_deref()))
+        }
+        R::Claim { claim, .. } => execution.claim = claim.clone(),
         R::ActivityReturned { scheduled_event_id } => {
             activity::change(execution, *scheduled_event_id, Activity::take_back)
         }

@@ -54,6 +54,7 @@ use crate::{
         time::Time,
     },
     runs::versioning::{self, Versioning},
+    semaphore::{Claim, Holder},
 };
 
 /// Serialized by itself it is its core alone; [`Execution::encode`] adds the parts.
@@ -123,6 +124,9 @@ pub struct Execution {
     pub skipping: Shared<Skipping>,
     #[serde(skip)]
     pub nexus: Shared<Nexus>,
+    /// On a slot, if only so many workflows of its kind may run at once.
+    #[serde(skip)]
+    pub claim: Option<Box<Claim>>,
     #[cfg(feature = "next-release")]
     #[serde(skip)]
     pub signal_bytes: u64,
@@ -162,7 +166,27 @@ impl Execution {
 
     /// Whether tasks of the run are handed out.
     pub fn hands_out(&self) -> bool {
-        self.is_running() && (!self.is_paused() || planted::is(Bug::PausedRunHandedOut))
+        self.is_running()
+            && (!self.is_paused() || planted::is(Bug::PausedRunHandedOut))
+            && !self.waits_for_slot()
+    }
+
+    pub fn waits_for_slot(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.waits())
+    }
+
+    /// The claims that have not ended: its own, and those of its activities.
+    pub fn claims(&self) -> impl Iterator<Item = &Claim> {
+        let of_activities = self.activities.values().filter_map(|activity| activity.claim());
+        self.claim.as_deref().into_iter().chain(of_activities).filter(|_| self.is_running())
+    }
+
+    pub fn claim_of(&self, holder: Holder) -> Option<&Claim> {
+        let claim = match holder {
+            Holder::Activity(scheduled_event_id) => self.activities.get(&scheduled_event_id)?.claim(),
+            Holder::Workflow | Holder::StandaloneActivity => self.claim.as_deref(),
+        };
+        claim.filter(|_| self.is_running())
     }
 
     pub fn task_queue(&self) -> &str {

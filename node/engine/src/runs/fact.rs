@@ -20,6 +20,7 @@ use crate::{
         execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Sticky},
         nexus::Settled,
     },
+    semaphore::{Claim, Holder},
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -218,6 +219,11 @@ pub enum Record {
     /// The attempt that was started has reached no worker.
     ActivityReturned {
         scheduled_event_id: i64,
+    },
+    /// The claim of the run, or of an activity, has come so far. None: it is given up.
+    Claim {
+        holder: Holder,
+        claim: Option<Box<Claim>>,
     },
     #[cfg(feature = "next-release")]
     SignalBytes(u64),

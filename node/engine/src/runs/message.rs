@@ -33,6 +33,7 @@ use crate::{
         },
         versioning::Inherited,
     },
+    semaphore::{Holder, Ticket, Verb},
 };
 
 /// The real server's count of changes between data centres, of which there are none here.
@@ -61,6 +62,8 @@ pub enum Subject {
     Callback(u32, i32),
     /// What an operation that runs on its own owes. The sender is no workflow then.
     Operation(Owed),
+    /// The claim of the run, or of an activity, on a slot of a semaphore.
+    Ticket(Holder),
 }
 
 impl Subject {
@@ -121,6 +124,8 @@ pub enum Body {
     NexusCompletion(Box<Completion>),
     /// The same for a stranger.
     Post(Box<Posted>),
+    /// Between a semaphore and the holder of a ticket.
+    Ticket(Verb, Box<Ticket>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -148,7 +153,7 @@ pub enum Outcome {
     Failed {
         cause: i32,
     },
-    /// The parent does not know the child that asks.
+    /// The parent does not know the child that asks, or the holder of a ticket has no claim with it.
     Unknown,
     /// What came of a Nexus call, a completion or a callback.
     Nexus(Box<nexus::Outcome>),
@@ -210,6 +215,7 @@ pub fn compose(execution: &Execution, subject: Subject) -> Option<Message> {
         }
         Subject::NexusStart(id, _) => Some(nexus_call(from, subject, nexus::start_call(execution, id)?)),
         Subject::NexusCancel(id, _) => Some(nexus_call(from, subject, nexus::cancel_call(execution, id)?)),
+        Subject::Ticket(holder) => Some(of_ticket(Verb::Acquire, execution.claim_of(holder)?.ticket.clone())),
         // No workflow owes it.
         Subject::Operation(_) => None,
         Subject::Callback(index, _) => {
@@ -229,6 +235,18 @@ pub fn compose(execution: &Execution, subject: Subject) -> Option<Message> {
 }
 
 impl Message {
+    /// What is said of a ticket goes on with another message: the sender does not note the outcome itself.
+    pub fn sequel(self, outcome: &Outcome) -> Option<Message> {
+        let Body::Ticket(verb, ticket) = self.body else { return None };
+        let verb = match (verb, outcome) {
+            (Verb::Acquire, _) => Verb::Queued,
+            (Verb::Queued | Verb::Grant, Outcome::Unknown) => Verb::Release,
+            (Verb::Grant, _) => Verb::Held,
+            _ => return None,
+        };
+        Some(of_ticket(verb, *ticket))
+    }
+
     /// Whether a child says it to its parent, of which a reset may have made another run since.
     pub fn is_from_child(&self) -> bool {
         matches!(self.body, Body::IsChildKnown { .. } | Body::ChildClosed { .. })
@@ -243,6 +261,13 @@ pub fn child_run_id(execution: &Execution, initiated_event_id: i64) -> String {
 
 fn written_by(execution: &Execution, event_id: i64) -> RunKey {
     execution.key().workflow.run(execution.writer_of(event_id))
+}
+
+/// A word to the semaphore of a ticket, or to its holder: only the current run of an id has claims.
+pub fn of_ticket(verb: Verb, ticket: Ticket) -> Message {
+    let to = if verb.is_for_holder() { &ticket.run.workflow } else { &ticket.semaphore.0 }.clone();
+    let (from, subject) = (ticket.run.clone(), Subject::Ticket(ticket.holder));
+    message(from, subject, to, String::new(), Body::Ticket(verb, Box::new(ticket)))
 }
 
 /// A call to whoever is behind an endpoint.

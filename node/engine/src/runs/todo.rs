@@ -19,6 +19,7 @@ use crate::{
         nexus::{Attempts, Owed, callback},
         volatile::{QUERY_PATIENCE, QueryState, Volatile},
     },
+    semaphore::Stage,
 };
 
 /// Something to be done for a run. Doing it twice is harmless: every effect is keyed by the run, the
@@ -75,7 +76,7 @@ pub fn tasks<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) ->
         });
     }
     for (id, activity) in execution.activities.iter() {
-        if activity.started.is_none() && !activity.is_paused() && activity.scheduled_time <= now {
+        if activity.wants_worker() && activity.scheduled_time <= now {
             let priority = crate::runs::decide::activity::priority(execution, activity);
             tasks.push(Todo::ActivityTask {
                 queue: activity.queue(),
@@ -103,6 +104,10 @@ pub fn messages(execution: &Execution) -> Vec<Subject> {
         subjects.extend(execution.externals.signals.keys().map(|id| Subject::Signal(*id)));
         subjects.extend(execution.externals.cancels.keys().map(|id| Subject::Cancel(*id)));
         subjects.extend(execution.parent.holds.then_some(Subject::Release));
+        // A run needs no slot before it has work for a worker.
+        let has_work = execution.tasks.has_first || !execution.updates.admitted.is_empty();
+        let asking = execution.claims().filter(|claim| has_work && claim.stage == Stage::Asking);
+        subjects.extend(asking.map(|claim| Subject::Ticket(claim.ticket.holder)));
         for (id, operation) in &execution.nexus.operations {
             subjects.extend(operation.owed().map(|(owed, _)| match owed {
                 Owed::Start(made) => Subject::NexusStart(*id, made),
@@ -168,7 +173,7 @@ pub fn is_worked_on(execution: &Execution, now: Time, is_left: impl Fn(&Activity
     let own = execution.own_time(now);
     let has_work = |activity: &Activity| match activity.started {
         Some(_) => !is_left(activity),
-        None => execution.hands_out() && !activity.is_paused() && activity.scheduled_time <= own,
+        None => execution.hands_out() && activity.wants_worker() && activity.scheduled_time <= own,
     };
     !due_messages(execution, now).is_empty()
         || execution.is_running() && execution.activities.values().any(|activity| has_work(activity))
@@ -229,7 +234,7 @@ fn owes_tasks(execution: &Execution) -> bool {
     execution.hands_out()
         && (execution.tasks.owed.is_some()
             || !execution.updates.admitted.is_empty()
-            || execution.activities.values().any(|a| a.started.is_none() && !a.is_paused()))
+            || execution.activities.values().any(|activity| activity.wants_worker()))
 }
 
 /// The earliest moment at which something of this run falls due, by what is persisted alone. A wake-up
@@ -305,7 +310,7 @@ fn earliest(execution: &Execution, leader: Option<(&Volatile, Time)>) -> Option<
         due.push(activity_deadline(activity));
         // A first attempt is put off only by a reset or an unpause.
         let backs_off = execution.hands_out()
-            && activity.started.is_none()
+            && activity.wants_worker()
             && (activity.attempt > 1 || activity.scheduled_time > activity.first_scheduled_time);
         if backs_off && leader.is_none_or(|(_, now)| activity.scheduled_time > now) {
             due.push(Some(activity.scheduled_time));

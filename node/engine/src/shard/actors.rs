@@ -119,6 +119,11 @@ pub(super) trait Actor: Debug + Sized {
         std::iter::empty()
     }
 
+    /// What others have been told may be lost: it is to be said anew.
+    fn leaders_changed(&mut self) {
+        self.outgoing().for_each(|(_, outgoing)| outgoing.forget());
+    }
+
     /// When something falls due.
     fn wake_at(&self, _now: Time) -> Option<Time> {
         None
@@ -604,7 +609,7 @@ impl<A: Actor> Actors<A> {
         }
         for key in self.active.keys().cloned().collect::<Vec<_>>() {
             let active = self.active.get_mut(&key).into_iter();
-            active.for_each(|active| active.actor.outgoing().for_each(|(_, outgoing)| outgoing.forget()));
+            active.for_each(|active| active.actor.leaders_changed());
             self.touch(now, &key, proposer);
         }
     }

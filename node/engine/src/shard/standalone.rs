@@ -7,6 +7,7 @@ use super::{
     actors::{Actor, Batch},
     outgoing::Outgoing,
     proposer::{Proposer, prove},
+    semaphore::Tickets,
     workflow::SOFT_FACTS_DELAY,
 };
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
     },
     deployment::Placement,
     runs::{
-        message::Outcome,
+        message::{self, Outcome},
         reply::Reply,
         standalone::{
             self, Kind, StandaloneKey, activity, control,
@@ -29,6 +30,7 @@ use crate::{
             turn::Turn,
         },
     },
+    semaphore::{Stage, Ticket, Verb},
     subject::entry::Part,
 };
 
@@ -39,6 +41,7 @@ pub(super) struct Standalone {
     current: Option<Arc<str>>,
     runs: BTreeMap<Arc<str>, Run>,
     watchers: Vec<Watcher>,
+    tickets: Tickets,
 }
 
 #[derive(Debug)]
@@ -93,10 +96,12 @@ impl Actor for Standalone {
 
     fn load(key: &StandaloneKey, world: &dyn World) -> Standalone {
         let (runs, watchers) = (BTreeMap::new(), Vec::new());
-        let mut standalone = Standalone { key: key.clone(), current: None, runs, watchers };
+        let mut standalone =
+            Standalone { key: key.clone(), current: None, runs, watchers, tickets: Tickets::default() };
         if let Some(run_id) = world.standalone_current(key) {
             standalone.load_run(&run_id, world);
             standalone.current = Some(run_id.into());
+            standalone.tickets = Tickets::of(tickets(&standalone.runs));
         }
         standalone
     }
@@ -183,13 +188,17 @@ impl Actor for Standalone {
     }
 
     fn reach_out(&mut self, _: &StandaloneKey, now: Time, proposer: &mut Proposer) {
+        self.tickets.release_all_but(tickets(&self.runs), proposer);
         for run in self.runs.values_mut() {
             let offer = offer(&run.state, now);
             run.outgoing.keep_offers(|task| offer.as_ref().is_some_and(|offer| offer.task == *task));
             let due = offer.and_then(|offer| run.outgoing.offer(offer.task.clone(), now, |_| offer));
             due.into_iter().for_each(|offer| proposer.say(Output::Offer(offer)));
             let mut call = match run.state.run.kind {
-                Kind::Activity => None,
+                Kind::Activity => {
+                    let asking = run.state.claim().filter(|claim| claim.stage == Stage::Asking);
+                    asking.map(|claim| message::of_ticket(Verb::Acquire, claim.ticket.clone()))
+                }
                 Kind::Operation => operation::owed(&run.state, now),
             };
             let owed = call.iter().map(|message| message.subject).collect();
@@ -266,7 +275,10 @@ impl Standalone {
             }
             return Ok(Some(started.reply));
         }
-        let run_id = self.find(request.run_id(), world)?;
+        let run_id = match (self.find(request.run_id(), world), request) {
+            (Err(_), StandaloneRequest::Ticket(..)) => return Ok(Some(Reply::Message(Outcome::Unknown))),
+            (found, _) => found?,
+        };
         let Some(run) = self.runs.get(&run_id) else { return Ok(None) };
         match request {
             StandaloneRequest::Read { .. } => return Ok(Some(Reply::Standalone(Some(run.state.clone())))),
@@ -344,6 +356,10 @@ impl Standalone {
     }
 }
 
+fn tickets(runs: &BTreeMap<Arc<str>, Run>) -> impl Iterator<Item = &Ticket> {
+    runs.values().filter_map(|run| Some(&run.state.claim()?.ticket))
+}
+
 fn unknown(key: &StandaloneKey) -> Reject {
     Reject::NotFound(format!("{} not found for ID: {}", key.kind.noun(), key.id()))
 }
@@ -380,6 +396,7 @@ fn decide(turn: &mut Turn<'_>, request: &StandaloneRequest) -> Result<Reply, Rej
         StandaloneRequest::Terminate(asked) => control::terminate(turn, asked),
         StandaloneRequest::Delete { .. } => Ok(control::delete(turn)),
         StandaloneRequest::TakeActivity(take) => Ok(activity::take(turn, take)),
+        StandaloneRequest::Ticket(verb, ticket) => Ok(Reply::Message(activity::hear(turn, *verb, ticket))),
         StandaloneRequest::ReturnActivity(token) => Ok(activity::take_back(turn, token)),
         StandaloneRequest::CompleteActivity { of, request } => activity::complete(turn, of, request),
         StandaloneRequest::FailActivity { of, request } => activity::fail(turn, of, request),

@@ -14,6 +14,7 @@ use super::{
     held_back::HeldBack,
     outgoing::Outgoing,
     proposer::Proposer,
+    semaphore::Tickets,
 };
 use crate::{
     base::{
@@ -36,6 +37,7 @@ use crate::{
         versioning::Versioning,
         volatile::{QUERY_PATIENCE, QueryState, Volatile},
     },
+    semaphore::Ticket,
     subject::entry::Part,
 };
 
@@ -62,6 +64,7 @@ pub(super) struct Workflow {
     /// Boxed, because a map makes room for many and nearly all workflows have one.
     runs: BTreeMap<Arc<str>, Box<Run>>,
     watchers: Vec<Watcher>,
+    tickets: Tickets,
 }
 
 #[derive(Debug)]
@@ -202,10 +205,12 @@ impl Actor for Workflow {
 
     fn load(key: &WorkflowKey, world: &dyn World) -> Workflow {
         let (runs, watchers) = (BTreeMap::new(), Vec::new());
-        let mut workflow = Workflow { key: key.clone(), current: None, runs, watchers };
+        let mut workflow =
+            Workflow { key: key.clone(), current: None, runs, watchers, tickets: Tickets::default() };
         if let Some(run_id) = world.current(key) {
             workflow.load(&run_id, world);
             workflow.current = Some(run_id.into());
+            workflow.tickets = Tickets::of(tickets(&workflow.runs));
         }
         workflow
     }
@@ -283,6 +288,7 @@ impl Actor for Workflow {
     }
 
     fn reach_out(&mut self, key: &WorkflowKey, now: Time, proposer: &mut Proposer) {
+        self.tickets.release_all_but(tickets(&self.runs), proposer);
         for (id, run) in &mut self.runs {
             run.offers(key.run(id), now).into_iter().for_each(|offer| proposer.say(Output::Offer(offer)));
             let owed = todo::due_messages(&run.execution, now);
@@ -434,6 +440,10 @@ impl Takeover {
     pub(super) fn is_done(&self) -> bool {
         self.slots.is_empty()
     }
+}
+
+fn tickets(runs: &BTreeMap<Arc<str>, Box<Run>>) -> impl Iterator<Item = &Ticket> {
+    runs.values().flat_map(|run| run.execution.claims()).map(|claim| &claim.ticket)
 }
 
 /// A task that a queue is to be told of.

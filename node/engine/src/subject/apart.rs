@@ -34,6 +34,7 @@ use crate::{
         standalone::{self, Standalone, StandaloneKey},
     },
     schedule::{self, ScheduleKey, state::ScheduleState},
+    semaphore,
     subject::{
         Subject,
         entry::{Entry, Frame, Part},
@@ -193,6 +194,7 @@ pub fn apply_part(rows: &mut impl Rows, part: &Part) -> Result<Vec<Arc<Deploymen
         }
         Part::Schedule(change) => drop(schedule::rows::apply(rows, change)?),
         Part::Deployment(change) => return Ok(vec![deployment::rows::apply(rows, change)?]),
+        Part::Semaphore(change) => semaphore::rows::apply(rows, change),
         Part::Standalone(changes) => {
             changes.iter().try_for_each(|change| standalone::rows::apply(rows, change).map(drop))?;
         }
@@ -266,6 +268,7 @@ fn waking(rows: &impl Rows, subject: &Subject) -> Vec<Vec<u8>> {
                 let wake = |(_, state): &(_, Option<Standalone>)| standalone::rows::wake_row(state.as_ref()?);
                 runs.iter().filter_map(wake).map(|(key, _)| key).collect()
             }
+            Subject::Semaphore(key) => vec![semaphore::rows::wake_key(key)],
             Subject::Deployment(_) | Subject::Entry { .. } => Vec::new(),
         })
     });
@@ -312,6 +315,10 @@ fn remove(rows: &mut impl Rows, subject: &Subject) -> Option<Arc<DeploymentState
                 }
             }
             rows.delete(standalone::rows::current_key(key));
+        }
+        Subject::Semaphore(key) => {
+            let start = semaphore::rows::start(key);
+            rows.delete_range(start.clone(), rows::end_of(&start));
         }
         Subject::Entry { .. } => {}
     }

@@ -13,6 +13,7 @@ use crate::{
     deployment::fact::DeploymentChange,
     runs::{fact::Change, standalone::fact::StandaloneChange},
     schedule::fact::ScheduleChange,
+    semaphore::SemaphoreChange,
     subject::Subject,
 };
 
@@ -34,6 +35,7 @@ pub enum Part {
     Schedule(ScheduleChange),
     Deployment(DeploymentChange),
     Standalone(Vec<StandaloneChange>),
+    Semaphore(SemaphoreChange),
 }
 
 /// A part as it lies in an entry: whom it is about can be told without decoding the rest.
@@ -78,7 +80,7 @@ impl Entry {
     pub fn of_runs(&self) -> impl Iterator<Item = &Change> {
         self.parts.iter().flat_map(|part| match part {
             Part::Workflow(changes) => &changes[..],
-            Part::Schedule(_) | Part::Deployment(_) | Part::Standalone(_) => &[],
+            Part::Schedule(_) | Part::Deployment(_) | Part::Standalone(_) | Part::Semaphore(_) => &[],
         })
     }
 }
@@ -93,6 +95,7 @@ impl Part {
             Part::Workflow(changes) => Subject::Workflow(changes[0].run.workflow.clone()),
             Part::Schedule(change) => Subject::Schedule(change.key.clone()),
             Part::Deployment(change) => Subject::Deployment(change.key.clone()),
+            Part::Semaphore(change) => Subject::Semaphore(change.key.clone()),
             Part::Standalone(changes) => Subject::Standalone(changes[0].run.key()),
         }
     }

@@ -407,9 +407,8 @@ impl Story {
         message.from_namespace = NAMESPACE.into();
         let call = self.next_call;
         self.next_call += 1;
-        let (workflow, request) = (message.to.clone(), Request::Message(Box::new(message.clone())));
-        self.messages.insert(call, message);
-        self.shard.handle(self.now, Input::request(call, (workflow, request)), &self.tables);
+        self.messages.insert(call, message.clone());
+        self.shard.handle(self.now, Input::request(call, message), &self.tables);
     }
 
     /// An answer for whoever tells the story, or for the workflow that has sent a message.
@@ -428,6 +427,9 @@ impl Story {
             return;
         };
         let Ok(Reply::Message(outcome)) = reply else { return };
+        if matches!(message.body, crate::runs::message::Body::Ticket(..)) {
+            return message.sequel(&outcome).into_iter().for_each(|next| self.send(next));
+        }
         let call = self.next_call;
         self.next_call += 1;
         self.noted.insert(call);

@@ -2,7 +2,7 @@
 
 /// Numbers keep their text, since only the attribute's type says what they are.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Json {
+pub(crate) enum Json {
     Null,
     Bool(bool),
     Number(String),
@@ -11,7 +11,7 @@ pub(super) enum Json {
 }
 
 /// Lists in lists, and objects, are no search attributes.
-pub(super) fn parse(bytes: &[u8]) -> Option<Json> {
+pub(crate) fn parse(bytes: &[u8]) -> Option<Json> {
     let text = std::str::from_utf8(bytes).ok()?;
     let mut reader = Reader { rest: text.trim_matches(is_space) };
     let value = if reader.eat('[') { reader.list()? } else { reader.scalar()? };

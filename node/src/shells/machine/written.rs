@@ -7,10 +7,10 @@ use crate::base::metrics::{KindLabel, Metrics};
 
 /// The last one has all other rows.
 const KINDS: [(&str, &[Kind]); 5] = [
-    ("state", &[Kind::Execution, Kind::Standalone, Kind::Schedule, Kind::Deployment]),
+    ("state", &[Kind::Execution, Kind::Standalone, Kind::Schedule, Kind::Deployment, Kind::Semaphore]),
     ("history", &[Kind::History]),
     ("list", &[Kind::Visibility, Kind::Index, Kind::Tally, Kind::ScheduleList, Kind::StandaloneList]),
-    ("wake", &[Kind::Wake, Kind::Owed, Kind::ScheduleWake, Kind::StandaloneWake]),
+    ("wake", &[Kind::Wake, Kind::Owed, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake]),
     ("other", &[]),
 ];
 

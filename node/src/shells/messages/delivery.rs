@@ -225,6 +225,9 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
 
 async fn answer_take(router: &Router, take: impl Into<SubjectRequest>) -> NodeReply {
     let take = take.into();
+    if let Err(reject) = router.know_limits().await {
+        return NodeReply::Reject(reject);
+    }
     if let Ok(group) = router.groups().get(router.shard_of_slot(take.subject().slot()).into()) {
         // The next leader would not know that the task was handed out.
         group.steady().await;

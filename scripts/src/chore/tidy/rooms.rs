@@ -15,6 +15,7 @@ const HOUSES: &[(&str, &[&str])] = &[
             "visibility",
             "schedule",
             "deployment",
+            "semaphore",
             "runs",
             "cluster",
             "subject",

@@ -76,7 +76,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             }
         }
         for (key, value) in log.truth.rows() {
-            if is_history_or_current(key) {
+            // A slot whose release was lost stays until somebody wants it.
+            if is_history_or_current(key) || key[2] == Kind::Semaphore as u8 {
                 continue;
             }
             match expected.remove(key) {

@@ -64,7 +64,9 @@ use crate::{
 
 /// At most one attempt may ever run: its start has to be on disk before a worker hears of it.
 pub fn must_be_durable_before_dispatch(activity: &Activity) -> bool {
-    activity.scheduled.retry_policy.as_ref().is_some_and(|policy| policy.maximum_attempts == 1)
+    // Handed out again by the next leader, an attempt would run twice in one slot.
+    activity.claim().is_some()
+        || activity.scheduled.retry_policy.as_ref().is_some_and(|policy| policy.maximum_attempts == 1)
 }
 
 /// Owes another attempt after this failure, or says why there is none.

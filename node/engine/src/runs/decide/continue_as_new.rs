@@ -21,7 +21,7 @@ use prost::Message;
 use crate::{
     base::time::{self, duration, proto_duration, set_duration},
     runs::{
-        decide::{BadCommand, attributes, command, retry, start, terminate, time_skipping},
+        decide::{BadCommand, attributes, claim, command, retry, start, terminate, time_skipping},
         execution::Execution,
         turn::Turn,
     },
@@ -85,6 +85,7 @@ pub fn by_command(
         Vec::new(),
     );
     begin(turn, new_run_id, started, backoff);
+    claim::hand_on(turn);
     terminate::closed(turn);
     Ok(())
 }

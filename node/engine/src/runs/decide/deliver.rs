@@ -13,7 +13,7 @@ use crate::{
     base::{codec::Proto, key::RunKey, reject::Reject},
     runs::{
         decide::{
-            Decided, callback, cancel, child, external, nexus, signal,
+            Decided, callback, cancel, child, claim, external, nexus, signal,
             terminate::{self, SERVER_IDENTITY},
             workflow_task,
         },
@@ -65,6 +65,7 @@ pub fn deliver(turn: &mut Turn<'_>, message: &Message) -> Decided {
             let outcome = nexus::completed(turn, completion, &message.from_namespace);
             Ok(Outcome::Nexus(Box::new(outcome)))
         }
+        Body::Ticket(verb, ticket) => Ok(claim::hear(turn, *verb, ticket)),
         Body::NexusCall(_) | Body::Post(_) => {
             return Err(Reject::Internal("a call to a stranger came to a workflow".into()));
         }
@@ -102,7 +103,7 @@ pub fn unreachable(message: &Message) -> Outcome {
             let cause = CancelExternalWorkflowExecutionFailedCause::ExternalWorkflowExecutionNotFound;
             Outcome::Failed { cause: cause as i32 }
         }
-        Body::IsChildKnown { .. } => Outcome::Unknown,
+        Body::IsChildKnown { .. } | Body::Ticket(..) => Outcome::Unknown,
         Body::NexusCompletion(_) => {
             let failure = Box::new(Proto(refusal("NOT_FOUND", "workflow execution not found", false)));
             Outcome::Nexus(Box::new(Called::Error { failure, retryable: false }))

@@ -33,6 +33,7 @@ use crate::{
         turn::Turn,
         volatile::{QueryState, WaitingQuery},
     },
+    semaphore::{Holder, Stage},
 };
 
 const NO_POLLER: &str = "no poller seen for task queue recently, worker may be down";
@@ -81,6 +82,14 @@ pub fn query(
 }
 
 fn check_ready(turn: &Turn<'_>, deadline: Time) -> Result<(), Reject> {
+    if let Some(claim) =
+        turn.execution.claim_of(Holder::Workflow).filter(|claim| claim.stage == Stage::Queued)
+    {
+        let name = claim.ticket.semaphore.name();
+        return Err(Reject::WorkflowNotReady(format!(
+            "Workflow waits for a slot of the concurrency limit {name:?}."
+        )));
+    }
     if turn.execution.has_completed_task() {
         let attempt = turn.execution.tasks.owed.as_ref().map_or(1, |task| task.attempt);
         return if attempt >= TASK_ATTEMPTS_BEFORE_REFUSAL { Err(task_failing(turn)) } else { Ok(()) };

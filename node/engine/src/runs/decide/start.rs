@@ -51,6 +51,7 @@ use crate::{
         volatile::Volatile,
     },
     schedule::cron,
+    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
 };
 
 /// What a start did: to the run it met, if any, and the run it created, if any.
@@ -353,6 +354,9 @@ fn create<'a>(
     let eager = request.request_eager_execution
         && stamp.limits.eager_workflow_start
         && backoff.is_zero()
+        && !request.search_attributes.as_ref().is_some_and(|all| {
+            [KEY_ATTRIBUTE, LIMIT_ATTRIBUTE].iter().any(|name| all.indexed_fields.contains_key(*name))
+        })
         && signal.is_none();
     let attributes = attributes(stamp, key, &run_id, request, eager);
     let mut turn = open(

@@ -18,6 +18,7 @@ use crate::{
         nexus::callback::Callback,
         versioning,
     },
+    semaphore::Claim,
 };
 
 pub(super) fn created(
@@ -57,6 +58,12 @@ pub(super) fn started(
     execution.run_expiration =
         set_duration(kept.workflow_run_timeout.as_ref()).map(|timeout| execution.execution_time + timeout);
     execution.start = Proto(kept).into();
+    let attribute = |name: &str| attributes.search_attributes.as_ref()?.indexed_fields.get(name);
+    let priority_key = attributes.priority.as_ref().map_or(0, |priority| priority.priority_key);
+    let (kind, since) = (execution.workflow_type(), execution.world_time(execution.execution_time));
+    let claim =
+        execution.key.as_ref().and_then(|run| Claim::of_workflow(run, kind, attribute, priority_key, since));
+    execution.claim = claim.map(Box::new);
 }
 
 pub(super) fn options_updated(

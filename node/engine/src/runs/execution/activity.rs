@@ -14,9 +14,12 @@ use super::Pause;
 use crate::{
     base::{
         codec::Proto,
+        key::RunKey,
+        limits::Limits,
         time::{Time, set_duration},
     },
     deployment::WorkerVersion,
+    semaphore::{Claim, Holder},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -50,6 +53,10 @@ pub struct Activity {
     pub original_options: Option<Proto<ActivityOptions>>,
     /// Of the worker that has, or had, the latest attempt.
     pub last_version: Option<WorkerVersion>,
+    /// On a slot of its queue, with the stamp that it had then. Read it by [`Activity::claim`].
+    pub claim: Option<Box<(u32, Claim)>>,
+    /// How many tickets it has drawn.
+    pub tickets: u32,
 }
 
 /// A worker holds this attempt.
@@ -85,8 +92,51 @@ impl Activity {
         self.pause.is_some()
     }
 
+    /// The claim of the current attempt. A change by hand before the attempt starts ends it, as it voids offers.
+    pub fn claim(&self) -> Option<&Claim> {
+        let (stamp, claim) = self.claim.as_deref()?;
+        (self.started.is_some() || *stamp == self.stamp).then_some(claim)
+    }
+
+    /// Whether the current attempt is to be offered, when its time has come.
+    pub fn wants_worker(&self) -> bool {
+        self.started.is_none() && !self.is_paused() && !self.waits_for_slot()
+    }
+
+    pub fn waits_for_slot(&self) -> bool {
+        self.claim().is_some_and(Claim::waits)
+    }
+
+    /// The claim that the current attempt has to make before it starts, if its queue has a limit.
+    pub(crate) fn lacking_claim(
+        &self,
+        run: &RunKey,
+        holder: Holder,
+        priority_key: i32,
+        limits: &Limits,
+    ) -> Option<Claim> {
+        let limit = *limits.queue_concurrency.get(self.queue()).filter(|_| self.claim().is_none())?;
+        Some(Claim::of_attempt(
+            run,
+            holder,
+            self.tickets,
+            self.queue(),
+            limit,
+            priority_key,
+            self.scheduled_time,
+        ))
+    }
+
+    pub(crate) fn set_claim(&mut self, claim: Option<&Claim>) {
+        self.tickets = claim.map_or(self.tickets, |claim| claim.ticket.number + 1);
+        self.claim = claim.map(|claim| Box::new((self.stamp, claim.clone())));
+    }
+
     /// A worker takes the current attempt.
     pub(crate) fn start(&mut self, start: &ActivityStart) {
+        if self.claim().is_none() {
+            self.claim = None;
+        }
         self.last_version = start.version.clone();
         self.last_identity = start.identity.clone();
         self.last_started_time = Some(start.time);
@@ -98,14 +148,16 @@ impl Activity {
         self.started.as_ref().is_some_and(|start| start.request_id == request_id && start.time == time)
     }
 
-    /// The current attempt has reached no worker.
+    /// The current attempt has reached no worker. It keeps its slot.
     pub(crate) fn take_back(&mut self) {
+        let claim = self.claim.take();
         self.forget_attempt();
+        self.claim = claim;
     }
 
     /// Nobody holds an attempt any more.
     pub(crate) fn forget_attempt(&mut self) {
-        self.started = None;
+        (self.started, self.claim) = (None, None);
         self.is_reset = false;
         if std::mem::take(&mut self.drops_heartbeat) {
             (self.heartbeat_time, self.heartbeat_details) = (None, None);

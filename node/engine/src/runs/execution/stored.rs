@@ -52,6 +52,7 @@ impl Execution {
         codec::append_part(&mut bytes, b'Z', 1, &*self.resets);
         codec::append_part(&mut bytes, b'N', 1, &*self.nexus);
         codec::append_part(&mut bytes, b'K', 1, &*self.skipping);
+        codec::append_part(&mut bytes, b'L', 1, &self.claim);
         #[cfg(feature = "next-release")]
         codec::append_part(&mut bytes, b'+', 1, &self.signal_bytes);
         bytes
@@ -80,6 +81,7 @@ impl Execution {
                 (b'Z', 1) => execution.resets = codec::decode_body(body)?,
                 (b'N', 1) => execution.nexus = codec::decode_body(body)?,
                 (b'K', 1) => execution.skipping = codec::decode_body(body)?,
+                (b'L', 1) => execution.claim = codec::decode_body(body)?,
                 #[cfg(feature = "next-release")]
                 (b'+', 1) => execution.signal_bytes = codec::decode_body(body)?,
                 (kind, version) => return Err(CodecError::Version { kind, version }),

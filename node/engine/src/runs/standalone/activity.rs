@@ -14,7 +14,7 @@ mod timeout;
 
 pub(super) use describe::status;
 pub use describe::{Shown, info, outcome};
-pub use dispatch::{Owed, owed, take, take_back};
+pub use dispatch::{Owed, hear, owed, take, take_back};
 pub use operations::{pause, reset, unpause};
 pub use options::update as update_options;
 pub use respond::{cancel, complete, fail, heartbeat};

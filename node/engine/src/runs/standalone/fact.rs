@@ -23,6 +23,7 @@ use crate::{
         execution::{Activity, ActivityStart, Pause},
         nexus::{Attempts, NexusCancel, NexusOperation, Settled},
     },
+    semaphore::Claim,
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -119,6 +120,8 @@ pub enum ActivityFact {
     },
     /// The attempt that was started has reached no worker.
     Returned,
+    /// The claim of the attempt on a slot of its queue has come so far.
+    Claim(Box<Claim>),
 }
 
 /// What happens to a Nexus operation.
@@ -305,6 +308,7 @@ fn evolve_activity(body: &mut ActivityBody, start_time: Time, fact: &ActivityFac
                 body.sdk_version = sdk_version.clone();
             }
         }
+        ActivityFact::Claim(claim) => activity.set_claim(Some(claim)),
         ActivityFact::Returned => activity.take_back(),
         ActivityFact::Heartbeat { time, details } => {
             activity.heartbeat_time = Some(*time);

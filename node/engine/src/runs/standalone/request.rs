@@ -12,6 +12,7 @@ use super::{key::Kind, state::Status};
 use crate::{
     base::{codec::Proto, reject::Reject, token::TaskToken},
     runs::nexus::{self, Owed, callback::Completion},
+    semaphore::{Ticket, Verb},
 };
 
 type Payloads = everlog_proto::api::common::v1::Payloads;
@@ -41,6 +42,8 @@ pub enum StandaloneRequest {
     TakeActivity(TakeStandaloneActivity),
     /// The poll for which this attempt was taken had ended: no worker has seen it.
     ReturnActivity(TaskToken),
+    /// A word of the semaphore of its queue.
+    Ticket(Verb, Box<Ticket>),
     CompleteActivity {
         of: AttemptRef,
         request: Box<RespondActivityTaskCompletedRequest>,
@@ -158,6 +161,7 @@ impl StandaloneRequest {
             | StandaloneRequest::OperationCalled { run_id, .. }
             | StandaloneRequest::CompleteOperation { run_id, .. } => run_id,
             StandaloneRequest::TakeActivity(take) => &take.run_id,
+            StandaloneRequest::Ticket(_, ticket) => &ticket.run.run_id,
             StandaloneRequest::ReturnActivity(token) => &token.run.run_id,
             StandaloneRequest::CompleteActivity { of, .. }
             | StandaloneRequest::FailActivity { of, .. }
@@ -174,6 +178,7 @@ impl StandaloneRequest {
     pub fn kind(&self) -> &'static str {
         match self {
             StandaloneRequest::StartActivity(_) => "start_activity",
+            StandaloneRequest::Ticket(..) => "message",
             StandaloneRequest::ReturnActivity(_) => "return_task",
             StandaloneRequest::Cancel(_) => "cancel",
             StandaloneRequest::Terminate(_) => "terminate",

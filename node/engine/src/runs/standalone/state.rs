@@ -20,6 +20,7 @@ use crate::{
         time::Time,
     },
     runs::{execution::Activity, nexus::NexusOperation},
+    semaphore::{Claim, Stage},
 };
 
 pub const STANDALONE_KIND: u8 = b'x';
@@ -185,6 +186,11 @@ impl Standalone {
         }
     }
 
+    /// Its claim on a slot of its queue, unless that has ended.
+    pub fn claim(&self) -> Option<&Claim> {
+        self.activity().filter(|_| self.is_running())?.activity.claim()
+    }
+
     pub(super) fn activity_mut(&mut self) -> Option<&mut ActivityBody> {
         match &mut self.body {
             Body::Activity(body) => Some(&mut **body),
@@ -230,10 +236,15 @@ impl Standalone {
         let owed = match &self.body {
             Body::None => None,
             Body::Activity(body) if body.activity.started.is_some() => Some(now),
-            Body::Activity(body) => activity::dispatch_time(body),
+            Body::Activity(body) => activity::dispatch_time(body).filter(|_| !self.is_queued()),
             Body::Operation(body) => body.operation.owed().map(|(_, at)| at),
         };
         self.is_running() && owed.is_some_and(|at| at <= now)
+    }
+
+    /// Whether it sleeps until a semaphore has a slot for it.
+    fn is_queued(&self) -> bool {
+        self.claim().is_some_and(|claim| claim.stage == Stage::Queued)
     }
 
     fn due(&self, offered_until: Option<Time>) -> Option<Time> {
@@ -245,9 +256,10 @@ impl Standalone {
         }
         let (next, deadline) = match &self.body {
             Body::None => return None,
-            Body::Activity(body) => {
-                (activity::dispatch_time(body), activity::deadlines(body).map(|(_, at)| at).min())
-            }
+            Body::Activity(body) => (
+                activity::dispatch_time(body).filter(|_| !self.is_queued()),
+                activity::deadlines(body).map(|(_, at)| at).min(),
+            ),
             Body::Operation(body) => {
                 let operation = &body.operation;
                 (operation.owed().map(|(_, at)| at), operation.deadline().map(|(at, _)| at))

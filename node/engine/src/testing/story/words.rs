@@ -14,7 +14,8 @@ use everlog_proto::api::{
         command::Attributes as Attrs,
     },
     common::v1::{
-        ActivityType, Payload, Payloads, RetryPolicy, TimeSkippingConfig, WorkflowExecution, WorkflowType,
+        ActivityType, Payload, Payloads, RetryPolicy, SearchAttributes, TimeSkippingConfig,
+        WorkflowExecution, WorkflowType,
     },
     deployment::v1::WorkerDeploymentOptions,
     enums::v1::{
@@ -29,7 +30,12 @@ use everlog_proto::api::{
 };
 
 use super::nexus::ENDPOINT;
-use crate::{base::time::proto_duration, deployment::WorkerVersion, runs::request::Routed};
+use crate::{
+    base::{payload, time::proto_duration},
+    deployment::WorkerVersion,
+    runs::request::Routed,
+    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
+};
 
 pub(super) fn word<'a>(words: &[&'a str], key: &str) -> Option<&'a str> {
     words.iter().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
@@ -72,6 +78,7 @@ pub(super) fn start_request(id: &str, words: &[&str]) -> StartWorkflowExecutionR
                 ..Default::default()
             }
         }),
+        search_attributes: limited(word(words, "key"), word(words, "limit")),
         time_skipping_config: word(words, "skips").map(|most| TimeSkippingConfig {
             enabled: true,
             max_session_skip_count: most.parse().unwrap_or_default(),
@@ -79,6 +86,14 @@ pub(super) fn start_request(id: &str, words: &[&str]) -> StartWorkflowExecutionR
         }),
         ..Default::default()
     }
+}
+
+/// The search attributes of a concurrency limit.
+fn limited(key: Option<&str>, limit: Option<&str>) -> Option<SearchAttributes> {
+    let key = key.map(|key| (KEY_ATTRIBUTE.to_owned(), payload::keyword(key)));
+    let limit = limit.map(|limit| (LIMIT_ATTRIBUTE.to_owned(), payload::attribute("Int", limit)));
+    let all = SearchAttributes { indexed_fields: key.into_iter().chain(limit).collect() };
+    (!all.indexed_fields.is_empty()).then_some(all)
 }
 
 pub(super) fn signal_with_start(id: &str, words: &[&str]) -> SignalWithStartWorkflowExecutionRequest {
@@ -275,7 +290,10 @@ pub(super) fn command(word: &str) -> Command {
         "again" => (
             CommandType::ContinueAsNewWorkflowExecution,
             Attrs::ContinueAsNewWorkflowExecutionCommandAttributes(
-                ContinueAsNewWorkflowExecutionCommandAttributes::default(),
+                ContinueAsNewWorkflowExecutionCommandAttributes {
+                    search_attributes: limited(part("key"), None),
+                    ..Default::default()
+                },
             ),
         ),
         "unknown" => return Command::default(),

@@ -16,6 +16,7 @@ use crate::{
         request::{Routed, TakeActivityTask},
         turn::Turn,
     },
+    semaphore::Holder,
 };
 
 /// A poller wants an attempt that was offered. The same poller asking again is given the same answer.
@@ -33,13 +34,21 @@ pub fn take(turn: &mut Turn<'_>, take: &TakeActivityTask) -> Decided {
         // Whatever was offered before somebody paused or changed it is void.
         None if !turn.execution.hands_out() => return gone,
         None if activity.is_paused() || activity.stamp != take.stamp => return gone,
-        None if activity.scheduled_time > now => return gone,
+        None if activity.scheduled_time > now || activity.waits_for_slot() => return gone,
         None if must_move_on(turn, &take.routed) => {
             // The run comes to the worker's version by a workflow task first.
             workflow_task::schedule_if_needed(turn);
             return gone;
         }
         None => {
+            let holder = Holder::Activity(take.scheduled_event_id);
+            let priority_key = priority.as_ref().map_or(0, |priority| priority.priority_key);
+            if let Some(claim) =
+                activity.lacking_claim(turn.execution.key(), holder, priority_key, turn.stamp.limits)
+            {
+                turn.record(Record::Claim { holder, claim: Some(Box::new(claim)) });
+                return gone;
+            }
             let start = ActivityStart {
                 time: now,
                 identity: take.identity.clone(),
@@ -75,7 +84,7 @@ fn must_move_on(turn: &Turn<'_>, routed: &Routed) -> bool {
 
 /// Starts an activity in the turn that scheduled it, for the worker that completes the workflow task. The
 /// caller sees to it that the command asked for that and that the limits allow it. None if the activity is
-/// gone: cancelled by a later command of the same task, or closed with its run.
+/// gone: cancelled by a later command of the same task, or closed with its run; or if its queue has a limit.
 pub fn start_eagerly(
     turn: &mut Turn<'_>,
     scheduled_event_id: i64,
@@ -84,7 +93,8 @@ pub fn start_eagerly(
     build_id: &str,
     version: Option<&WorkerVersion>,
 ) -> Option<PollActivityTaskQueueResponse> {
-    if turn.execution.activities.get(&scheduled_event_id)?.started.is_some() {
+    let activity = turn.execution.activities.get(&scheduled_event_id)?;
+    if activity.started.is_some() || turn.stamp.limits.queue_concurrency.contains_key(activity.queue()) {
         return None;
     }
     let start = ActivityStart {

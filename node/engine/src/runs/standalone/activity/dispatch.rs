@@ -11,9 +11,11 @@ use crate::{
     },
     runs::{
         execution::ActivityStart,
+        message::Outcome,
         reply::Reply,
         standalone::{fact::ActivityFact, request::TakeStandaloneActivity, state::Standalone, turn::Turn},
     },
+    semaphore::{Holder, Ticket, Verb},
 };
 
 /// An attempt that waits for a worker.
@@ -30,7 +32,8 @@ pub struct Owed<'a> {
 /// What is to be offered to a queue at `now`.
 pub fn owed(state: &Standalone, now: Time) -> Option<Owed<'_>> {
     let body = state.activity().filter(|_| state.is_running())?;
-    let scheduled_time = super::dispatch_time(body).filter(|at| *at <= now)?;
+    let scheduled_time =
+        super::dispatch_time(body).filter(|at| *at <= now && !body.activity.waits_for_slot())?;
     let activity = &body.activity;
     Some(Owed {
         queue: activity.queue(),
@@ -57,8 +60,16 @@ pub fn take(turn: &mut Turn<'_>, take: &TakeStandaloneActivity) -> Reply {
         Some(_) => {}
         // Whatever was offered before somebody paused or changed it is void.
         None if activity.is_paused() || activity.stamp != take.stamp => return Reply::TaskGone,
-        None if activity.scheduled_time > now => return Reply::TaskGone,
+        None if activity.scheduled_time > now || activity.waits_for_slot() => return Reply::TaskGone,
         None => {
+            let priority_key =
+                activity.scheduled.priority.as_ref().map_or(0, |priority| priority.priority_key);
+            let (run, limits) = (&turn.state.run.run, turn.stamp.limits);
+            if let Some(claim) = activity.lacking_claim(run, Holder::StandaloneActivity, priority_key, limits)
+            {
+                record(turn, ActivityFact::Claim(Box::new(claim)));
+                return Reply::TaskGone;
+            }
             let start = ActivityStart {
                 time: now,
                 identity: take.identity.clone(),
@@ -84,6 +95,17 @@ pub fn take_back(turn: &mut Turn<'_>, token: &TaskToken) -> Reply {
         record(turn, ActivityFact::Returned);
     }
     Reply::Done
+}
+
+/// A word of a semaphore. `Unknown` frees the slot.
+pub fn hear(turn: &mut Turn<'_>, verb: Verb, ticket: &Ticket) -> Outcome {
+    let Some(claim) = turn.state.claim().filter(|claim| claim.ticket == *ticket) else {
+        return Outcome::Unknown;
+    };
+    if let Some(claim) = claim.after(verb) {
+        record(turn, ActivityFact::Claim(Box::new(claim)));
+    }
+    Outcome::Done
 }
 
 /// The attempt that a worker holds, as it is told to that worker.

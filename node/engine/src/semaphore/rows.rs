@@ -1,0 +1,87 @@
+//! How a semaphore lies in the tables: a row for each ticket, in the order of the line.
+
+use super::{Holder, SemaphoreChange, SemaphoreFact, SemaphoreKey, Slot, Ticket};
+use crate::base::{
+    codec::{self, CodecError},
+    rows::{self, Kind, Rows},
+    time::Time,
+};
+
+const SLOT_KIND: u8 = b's';
+const SLOT_VERSION: u8 = 1;
+
+/// The two lists of a semaphore.
+#[derive(Clone, Copy, Debug)]
+#[repr(u8)]
+pub enum List {
+    Holding = b'h',
+    Waiting = b'w',
+}
+
+impl Slot {
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(SLOT_KIND, SLOT_VERSION, self)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Slot, CodecError> {
+        codec::decode(SLOT_KIND, SLOT_VERSION, bytes)
+    }
+}
+
+/// All tickets of a semaphore lie behind this.
+pub fn start(key: &SemaphoreKey) -> Vec<u8> {
+    let mut row = rows::namespace_start(key.0.slot(), Kind::Semaphore, &key.0.namespace_id);
+    rows::push_text(&mut row, key.name());
+    row
+}
+
+/// The row of a place in a list.
+pub fn key(semaphore: &SemaphoreKey, list: List, place: &[u8]) -> Vec<u8> {
+    [&start(semaphore)[..], &[list as u8][..], place].concat()
+}
+
+/// Names a ticket, and sorts as the line does.
+pub fn place(ticket: &Ticket) -> Vec<u8> {
+    let mut place = vec![ticket.priority as u8];
+    place.extend((ticket.since.0 as u64 ^ (1 << 63)).to_be_bytes());
+    rows::push_text(&mut place, &ticket.run.workflow.workflow_id);
+    rows::push_text(&mut place, &ticket.run.run_id);
+    let holder = match ticket.holder {
+        Holder::StandaloneActivity => -1,
+        Holder::Workflow => 0,
+        Holder::Activity(scheduled_event_id) => scheduled_event_id,
+    };
+    place.extend(holder.to_be_bytes());
+    place.extend(ticket.number.to_be_bytes());
+    place
+}
+
+/// The row by which a new leader finds a busy semaphore. Its time is always past.
+pub fn wake_key(key: &SemaphoreKey) -> Vec<u8> {
+    let mut row = rows::time_key(key.0.slot(), Kind::SemaphoreWake, Time(0));
+    rows::push_text(&mut row, &key.0.namespace_id);
+    rows::push_text(&mut row, key.name());
+    row
+}
+
+pub fn parse_wake(row: &[u8]) -> Option<SemaphoreKey> {
+    let (namespace_id, rest) = rows::take_text(rows::split_time(row)?.1)?;
+    Some(SemaphoreKey::new(namespace_id, rows::take_text(rest)?.0))
+}
+
+pub fn apply(rows: &mut impl Rows, change: &SemaphoreChange) {
+    let row = |list, ticket| key(&change.key, list, &place(ticket));
+    for fact in &change.facts {
+        match fact {
+            SemaphoreFact::Waits(ticket) => {
+                let wanted = Slot { ticket: ticket.clone(), is_confirmed: false };
+                rows.upsert(row(List::Waiting, ticket), wanted.encode());
+            }
+            SemaphoreFact::StopsWaiting(ticket) => rows.delete(row(List::Waiting, ticket)),
+            SemaphoreFact::Holds(slot) => rows.upsert(row(List::Holding, &slot.ticket), slot.encode()),
+            SemaphoreFact::Released(ticket) => rows.delete(row(List::Holding, ticket)),
+            SemaphoreFact::Busy(true) => rows.upsert(wake_key(&change.key), Vec::new()),
+            SemaphoreFact::Busy(false) => rows.delete(wake_key(&change.key)),
+        }
+    }
+}

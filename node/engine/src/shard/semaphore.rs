@@ -1,0 +1,273 @@
+//! A semaphore in memory: all its holders, and the head of its line. The rest of the line is in the tables alone.
+
+#[cfg(test)]
+mod stories;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::{
+    Call, Output, World,
+    actors::{Actor, Batch},
+    proposer::Proposer,
+};
+use crate::{
+    base::{
+        planted::{self, Bug},
+        rows::{Kind, end_of},
+        stamp::Stamp,
+        time::Time,
+    },
+    runs::{
+        message::{self, Outcome},
+        reply::Reply,
+    },
+    semaphore::{
+        SemaphoreChange, SemaphoreFact as Fact, SemaphoreKey, Slot, Ticket, Verb,
+        rows::{self, List},
+    },
+    subject::entry::Part,
+};
+
+/// Tickets of the line that are read at once. At most twice as many are in memory.
+const PAGE_TICKETS: usize = if cfg!(test) { 8 } else { 128 };
+/// A holder hears `Grant` again after this time, which doubles up to the next.
+const GRANT_INTERVAL_MIN: Duration = Duration::from_millis(250);
+const GRANT_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// See [`rows::place`].
+type Place = Vec<u8>;
+
+#[derive(Debug)]
+pub(super) struct Semaphore {
+    key: SemaphoreKey,
+    holders: BTreeMap<Place, Holding>,
+    /// The holders, by the time of their next `Grant`.
+    grants: BTreeSet<(Time, Place)>,
+    unconfirmed: usize,
+    /// All tickets that wait up to `unread`.
+    line: BTreeMap<Place, Ticket>,
+    /// Behind this place the tables may have more.
+    unread: Option<Place>,
+    /// Whether the tables have its wake-up row.
+    has_wake_row: bool,
+}
+
+#[derive(Debug)]
+struct Holding {
+    slot: Slot,
+    grant_at: Time,
+    interval: Duration,
+}
+
+impl Semaphore {
+    fn hold(&mut self, place: Place, slot: Slot) {
+        self.unconfirmed += usize::from(!slot.is_confirmed);
+        self.grants.insert((Time(0), place.clone()));
+        self.holders.insert(place, Holding { slot, grant_at: Time(0), interval: GRANT_INTERVAL_MIN });
+    }
+
+    /// The tickets of a list behind a place.
+    fn read(&self, list: List, after: &[u8], most: usize, world: &dyn World) -> Vec<(Place, Option<Slot>)> {
+        let start = rows::key(&self.key, list, &[]);
+        let found = world.first_rows([&start[..], after, &[0][..]].concat(), end_of(&start), most);
+        let slot =
+            |row: &[u8]| Slot::decode(row).inspect_err(|error| world.unreadable(&self.key, error)).ok();
+        found.into_iter().map(|(key, row)| (key[start.len()..].to_vec(), slot(&row))).collect()
+    }
+
+    /// Reads on in the line. The tables must have everything that was decided.
+    fn read_on(&mut self, world: &dyn World) {
+        let is_short = self.line.len() < PAGE_TICKETS;
+        let Some(after) = self.unread.take_if(|_| is_short) else { return };
+        let page = self.read(List::Waiting, &after, PAGE_TICKETS, world);
+        self.unread = page.get(PAGE_TICKETS - 1).map(|(place, _)| place.clone());
+        self.line.extend(page.into_iter().filter_map(|(place, slot)| Some((place, slot?.ticket))));
+    }
+
+    fn hear(&mut self, verb: Verb, ticket: Ticket) -> Option<Fact> {
+        let place = rows::place(&ticket);
+        let is_unread = self.unread.as_ref().is_some_and(|unread| place > *unread);
+        match (verb, self.holders.get_mut(&place)) {
+            (Verb::Acquire, None) if is_unread => Some(Fact::Waits(ticket)),
+            (Verb::Acquire, None) => {
+                let is_new = self.line.insert(place, ticket.clone()).is_none();
+                if self.line.len() > 2 * PAGE_TICKETS {
+                    self.line.pop_last();
+                    self.unread = self.line.keys().next_back().cloned();
+                }
+                is_new.then_some(Fact::Waits(ticket))
+            }
+            (Verb::Held, Some(holding)) if !holding.slot.is_confirmed => {
+                holding.slot.is_confirmed = true;
+                self.unconfirmed -= 1;
+                Some(Fact::Holds(holding.slot.clone()))
+            }
+            (Verb::Release, Some(_)) => {
+                let holding = self.holders.remove(&place)?;
+                self.unconfirmed -= usize::from(!holding.slot.is_confirmed);
+                self.grants.remove(&(holding.grant_at, place));
+                Some(Fact::Released(ticket))
+            }
+            (Verb::Release, None) => {
+                (self.line.remove(&place).is_some() || is_unread).then_some(Fact::StopsWaiting(ticket))
+            }
+            _ => None,
+        }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.unconfirmed > 0 || !self.line.is_empty() || self.unread.is_some()
+    }
+}
+
+impl Actor for Semaphore {
+    type Key = SemaphoreKey;
+    type Request = (Verb, Ticket);
+    type Changes = Vec<Fact>;
+
+    const WAKE_ROWS: Option<Kind> = Some(Kind::SemaphoreWake);
+    const IDLE_MAX: usize = 32;
+    const IDLE_KEPT: Duration = Duration::from_secs(10);
+
+    fn slot(key: &SemaphoreKey) -> u16 {
+        key.0.slot()
+    }
+
+    fn namespace_id(key: &SemaphoreKey) -> &str {
+        &key.0.namespace_id
+    }
+
+    fn noun(_: &SemaphoreKey) -> &'static str {
+        "limit"
+    }
+
+    fn load(key: &SemaphoreKey, world: &dyn World) -> Semaphore {
+        let mut semaphore = Semaphore {
+            key: key.clone(),
+            holders: BTreeMap::new(),
+            grants: BTreeSet::new(),
+            unconfirmed: 0,
+            line: BTreeMap::new(),
+            unread: Some(Place::new()),
+            has_wake_row: world.row(&rows::wake_key(key)).is_some(),
+        };
+        for (place, slot) in semaphore.read(List::Holding, &[], usize::MAX, world) {
+            if let Some(slot) = slot.filter(|_| !planted::is(Bug::SlotsForgotten)) {
+                semaphore.hold(place, slot);
+            }
+        }
+        semaphore.read_on(world);
+        semaphore
+    }
+
+    fn decide(
+        &mut self,
+        call: Option<Call>,
+        (verb, ticket): (Verb, Ticket),
+        stamp: &Stamp<'_>,
+        batch: &mut Batch<Vec<Fact>>,
+        world: &dyn World,
+    ) {
+        self.wake(stamp, batch, world);
+        let fact = self.hear(verb, ticket);
+        batch.weight.add(fact.as_slice());
+        batch.changes.extend(fact);
+        batch.replies.extend(call.map(|call| (call, Ok(Reply::Message(Outcome::Done)))));
+    }
+
+    fn wake(&mut self, _: &Stamp<'_>, batch: &mut Batch<Vec<Fact>>, world: &dyn World) {
+        if batch.changes.is_empty() {
+            self.read_on(world);
+        }
+    }
+
+    /// The free slots go to the head of the line, when all who came in this turn stand in it.
+    fn seal(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Vec<Fact>>) -> Option<Part> {
+        let mut facts = std::mem::take(&mut batch.changes);
+        let weighed = facts.len();
+        while let Some(first) = self.line.first_entry()
+            && self.holders.len() < first.get().limit(stamp.limits)
+        {
+            let (place, ticket) = first.remove_entry();
+            let slot = Slot { ticket: ticket.clone(), is_confirmed: false };
+            facts.extend([Fact::StopsWaiting(ticket), Fact::Holds(slot.clone())]);
+            self.hold(place, slot);
+        }
+        if self.has_wake_row != self.is_busy() {
+            self.has_wake_row = self.is_busy();
+            facts.push(Fact::Busy(self.has_wake_row));
+        }
+        batch.weight.add(&facts[weighed..]);
+        (!facts.is_empty()).then(|| Part::Semaphore(SemaphoreChange { key: self.key.clone(), facts }))
+    }
+
+    fn is_asking(&self) -> bool {
+        self.unconfirmed > 0
+    }
+
+    fn into_calls(self) -> Vec<Call> {
+        Vec::new()
+    }
+
+    fn reach_out(&mut self, _: &SemaphoreKey, now: Time, proposer: &mut Proposer) {
+        while self.is_busy()
+            && self.grants.first().is_some_and(|(at, _)| *at <= now)
+            && let Some((_, place)) = self.grants.pop_first()
+            && let Some(holding) = self.holders.get_mut(&place)
+        {
+            holding.grant_at = now + holding.interval;
+            holding.interval = (holding.interval * 2).min(GRANT_INTERVAL_MAX);
+            self.grants.insert((holding.grant_at, place));
+            proposer
+                .say(Output::Send(Box::new(message::of_ticket(Verb::Grant, holding.slot.ticket.clone()))));
+        }
+    }
+
+    /// A `Release` may have been lost with a leader.
+    fn leaders_changed(&mut self) {
+        self.grants.clear();
+        for (place, holding) in &mut self.holders {
+            (holding.grant_at, holding.interval) = (Time(0), GRANT_INTERVAL_MIN);
+            self.grants.insert((Time(0), place.clone()));
+        }
+    }
+
+    fn wake_at(&self, now: Time) -> Option<Time> {
+        if self.line.is_empty() && self.unread.is_some() {
+            return Some(now);
+        }
+        self.grants.first().map(|(at, _)| *at).filter(|_| self.is_busy())
+    }
+
+    fn is_idle(&self, _: Time) -> bool {
+        !self.is_busy()
+    }
+
+    fn of_wake_row(row: &[u8]) -> Option<(SemaphoreKey, String)> {
+        Some((rows::parse_wake(row)?, String::new()))
+    }
+}
+
+/// The tickets that an actor had when it was last committed: those that have ended since are released.
+#[derive(Debug, Default)]
+pub(super) struct Tickets(BTreeSet<Ticket>);
+
+impl Tickets {
+    pub(super) fn of<'a>(tickets: impl Iterator<Item = &'a Ticket>) -> Tickets {
+        Tickets(tickets.cloned().collect())
+    }
+
+    pub(super) fn release_all_but<'a>(
+        &mut self,
+        tickets: impl Iterator<Item = &'a Ticket>,
+        proposer: &mut Proposer,
+    ) {
+        let before = std::mem::replace(self, Tickets::of(tickets));
+        for ended in before.0.into_iter().filter(|ticket| !self.0.contains(ticket)) {
+            proposer.say(Output::Send(Box::new(message::of_ticket(Verb::Release, ended))));
+        }
+    }
+}

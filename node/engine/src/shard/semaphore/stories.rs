@@ -1,0 +1,174 @@
+//! Who gets a slot, and when.
+
+use std::sync::Arc;
+
+use crate::{
+    base::{limits::Limits, rows::Kind},
+    testing::Story,
+};
+
+fn tell(story: &mut Story, lines: &str) {
+    lines.split(';').for_each(|line| story.tell(line));
+}
+
+/// The workflows whose tasks are handed out.
+fn running(story: &Story) -> String {
+    let runs = story.tables.executions().into_iter().filter(|run| run.hands_out());
+    let mut ids: Vec<_> = runs.map(|run| run.workflow_id().to_owned()).collect();
+    ids.sort();
+    ids.join(" ")
+}
+
+/// The workflows whose activities a worker holds.
+fn working(story: &Story) -> String {
+    let runs = story.tables.executions().into_iter().filter(|run| run.is_running());
+    let runs = runs.filter(|run| run.activities.values().any(|activity| activity.started.is_some()));
+    let mut ids: Vec<_> = runs.map(|run| run.workflow_id().to_owned()).collect();
+    ids.sort();
+    ids.join(" ")
+}
+
+fn has_rows(story: &Story) -> bool {
+    story.tables.rows().keys().any(|row| [Kind::Semaphore as u8, Kind::SemaphoreWake as u8].contains(&row[2]))
+}
+
+/// A queue with a limit of one, and an activity of each of these workflows.
+fn with_activities(ids: &str) -> Story {
+    let mut story =
+        Story::new(Limits { queue_concurrency: Arc::new([("q".into(), 1)].into()), ..Limits::default() });
+    for id in ids.split(' ') {
+        // The first poller makes the attempt ask for a slot, the second gets it if it has one.
+        tell(
+            &mut story,
+            &format!("start {id}; take {id}; finish {id} activity=x,stc:60s; take-activity {id}"),
+        );
+        tell(&mut story, &format!("take-activity {id}; wait 1s"));
+    }
+    story
+}
+
+#[test]
+fn workflows_of_a_key_run_one_at_a_time_and_the_oldest_first() {
+    let mut story = Story::new(Limits::default());
+    tell(
+        &mut story,
+        "start c key=k eager; wait 1s; start b key=k eager; wait 1s; start a key=k; start other key=l",
+    );
+    assert_eq!((&*running(&story), story.offers_of(Some("b"))), ("c other", 0));
+    tell(&mut story, "new-leader; query a; take c; finish c complete");
+    assert_eq!((&*running(&story), story.offers_of(Some("b"))), ("b other", 1));
+    tell(&mut story, "delete b");
+    assert_eq!(running(&story), "a other");
+    tell(&mut story, "terminate a; terminate other");
+    assert!(!has_rows(&story));
+    assert!(story.end().contains("waits for a slot of the concurrency limit"));
+}
+
+#[test]
+fn a_limit_without_a_key_counts_the_workflows_of_a_type() {
+    let mut story = Story::new(Limits::default());
+    tell(
+        &mut story,
+        "start a limit=2; start b limit=[2]; start c limit=2; start d limit=2 type=Other; start e",
+    );
+    assert_eq!(running(&story), "a b d e");
+}
+
+#[test]
+fn a_delayed_run_takes_no_slot_before_its_time() {
+    let mut story = Story::new(Limits::default());
+    tell(&mut story, "start a key=k delay=10s; start b key=k; wait 20s");
+    assert_eq!(running(&story), "b");
+    tell(&mut story, "terminate b");
+    assert_eq!(running(&story), "a");
+}
+
+#[test]
+fn a_run_that_continues_as_new_keeps_its_slot_while_it_keeps_its_key() {
+    let mut story = Story::new(Limits::default());
+    tell(
+        &mut story,
+        "start a key=k; wait 2s; start b key=k; wait 2s; take a; finish a again=key:k; wait 30s",
+    );
+    assert_eq!(running(&story), "a");
+    tell(&mut story, "take a; finish a again");
+    assert_eq!(running(&story), "a b");
+}
+
+#[test]
+fn a_run_that_a_reset_makes_needs_a_slot() {
+    let mut story = Story::new(Limits::default());
+    tell(&mut story, "start a key=k; take a; finish a complete; start b key=k; reset a 4");
+    assert_eq!(running(&story), "b");
+    tell(&mut story, "terminate b");
+    assert_eq!(running(&story), "a");
+}
+
+#[test]
+fn lost_messages_only_delay_a_slot() {
+    let mut story = Story::new(Limits::default());
+    tell(
+        &mut story,
+        "start a key=k; start b key=k; wait 1s; deaf; delete a; start c key=k; wait 1s; new-leader",
+    );
+    assert_eq!(running(&story), "");
+    tell(&mut story, "hearing; wait 10s");
+    assert_eq!(running(&story), "b");
+    tell(&mut story, "terminate b");
+    assert_eq!(running(&story), "c");
+}
+
+#[test]
+fn a_line_that_is_longer_than_its_pages_keeps_its_order_and_sleeps() {
+    let mut story = Story::new(Limits::default());
+    let ids: Vec<String> =
+        (0..2 * super::PAGE_TICKETS + 20).rev().map(|number| format!("w{number}")).collect();
+    ids.iter().for_each(|id| tell(&mut story, &format!("start {id} key=k; wait 1ms")));
+    tell(&mut story, "terminate w3; wait 30s");
+    assert!(story.actors() <= 1, "only the holder is asked");
+    for id in ids.iter().filter(|id| *id != "w3") {
+        assert_eq!(story.offers_of(Some(id)).min(1), 1, "{id} is next");
+        assert_eq!(story.offers_of(Some("w0")), usize::from(id == "w0"));
+        tell(&mut story, &format!("terminate {id}"));
+    }
+    assert!(!has_rows(&story));
+}
+
+#[test]
+fn an_attempt_holds_a_slot_of_its_queue_until_it_ends_in_whatever_way() {
+    let mut story = with_activities("a b c d");
+    let all = "take-activity d; take-activity c; take-activity b; take-activity a";
+    tell(&mut story, &format!("new-leader; {all}"));
+    assert_eq!(working(&story), "a");
+    for (end, next) in
+        [("fail-activity a x", "b"), ("terminate b", "c"), ("wait 60s", "d"), ("complete-activity d x", "a")]
+    {
+        tell(&mut story, &format!("{end}; wait 2s; {all}; {all}"));
+        assert_eq!(working(&story), next, "{end}");
+    }
+}
+
+#[test]
+fn a_paused_workflow_keeps_no_slot_of_a_queue_from_others() {
+    let mut story = with_activities("a b c");
+    tell(&mut story, "pause-workflow b; complete-activity a x; take-activity c");
+    assert_eq!(working(&story), "c");
+    tell(&mut story, "unpause-workflow b; take-activity b; complete-activity c x; take-activity b");
+    assert_eq!(working(&story), "b");
+}
+
+#[test]
+fn a_limit_that_is_raised_reaches_those_that_wait() {
+    let mut story = with_activities("a b c");
+    Arc::make_mut(&mut story.tables.limits).queue_concurrency = Arc::new([("q".into(), 2)].into());
+    tell(&mut story, "wait 10s; take-activity c; take-activity b");
+    assert_eq!(working(&story), "a b");
+}
+
+#[test]
+fn a_leader_that_does_not_know_the_limit_yet_frees_no_slot() {
+    let mut story = with_activities("a b c");
+    Arc::make_mut(&mut story.tables.limits).queue_concurrency = Arc::default();
+    tell(&mut story, "new-leader; wait 10s; take-activity c; take-activity b");
+    assert_eq!(working(&story), "a");
+}
