@@ -32,6 +32,7 @@ mod stories;
 
 pub use self::{
     attributes::{ValueType, predefined_attributes, system_attributes},
+    datetime::parse as parse_datetime,
     fields::OfOperation,
     filter::{Filter, FilterError, GroupBy, Subject},
     page::{Counts, Found, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX, PageToken, Part, merge},
@@ -39,7 +40,7 @@ pub use self::{
     search::{Rows, Search, Stored},
     syntax::check_batch,
 };
-pub(crate) use self::{datetime::parse as parse_datetime, fields::NAMESPACE_DIVISION, row::encode_payloads};
+pub(crate) use self::{fields::NAMESPACE_DIVISION, row::encode_payloads};
 
 /// A condition that holds for every run, also for those that lists hide.
 pub const ALL_DIVISIONS: &str = "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";

@@ -7,7 +7,7 @@ const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 
 /// `2024-01-02T03:04:05.678+01:00` in nanoseconds since the epoch. Years too far away to be counted in
 /// nanoseconds become the first or the last moment that can.
-pub(crate) fn parse(text: &str) -> Option<i64> {
+pub fn parse(text: &str) -> Option<i64> {
     let mut rest = text.as_bytes();
     let year = number(&mut rest, 4)?;
     expect(&mut rest, b"-")?;
@@ -15,7 +15,8 @@ pub(crate) fn parse(text: &str) -> Option<i64> {
     expect(&mut rest, b"-")?;
     let day = number(&mut rest, 2)?;
     expect(&mut rest, b"T")?;
-    let hour = number(&mut rest, 2)?;
+    let hour_digits = if rest.get(1) == Some(&b':') { 1 } else { 2 };
+    let hour = number(&mut rest, hour_digits)?;
     expect(&mut rest, b":")?;
     let minute = number(&mut rest, 2)?;
     expect(&mut rest, b":")?;
@@ -66,7 +67,7 @@ fn offset(rest: &mut &[u8]) -> Option<i64> {
     let hours = number(rest, 2)?;
     expect(rest, b":")?;
     let minutes = number(rest, 2)?;
-    (hours <= 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
+    (hours <= 24 && minutes <= 60).then_some(sign * (hours * 3600 + minutes * 60))
 }
 
 #[cfg(test)]
@@ -84,6 +85,8 @@ mod tests {
             ("2024-01-02T03:04:05-00:30", seconds(1_704_166_445)),
             ("2024-01-02T02:04:05.5Z", seconds(1_704_161_045).map(|nanos| nanos + 500_000_000)),
             ("2024-01-02T02:04:05,1234567899Z", seconds(1_704_161_045).map(|nanos| nanos + 123_456_789)),
+            ("1970-01-01T1:00:00Z", seconds(3600)),
+            ("1970-01-01T02:00:00+01:60", Some(0)),
             ("9999-12-31T23:59:59Z", Some(i64::MAX)),
             ("0000-01-01T00:00:00Z", Some(i64::MIN)),
             ("2024-02-30T00:00:00Z", None),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use everlog_engine::{
     runs::{decide::attributes::too_large, evolve::is_null},
-    visibility::{ValueType, predefined_attributes, system_attributes},
+    visibility::{ValueType, parse_datetime, predefined_attributes, system_attributes},
 };
 use everlog_proto::api::{
     common::v1::{Payload, SearchAttributes},
@@ -172,9 +172,7 @@ fn is_single(value: &Value, kind: ValueType) -> bool {
         ValueType::Int => value.is_i64(),
         ValueType::Double => value.is_number(),
         ValueType::Bool => value.is_boolean(),
-        ValueType::Datetime => {
-            value.as_str().is_some_and(|text| text.parse::<prost_types::Timestamp>().is_ok())
-        }
+        ValueType::Datetime => value.as_str().and_then(parse_datetime).is_some(),
         ValueType::KeywordList => false,
     }
 }
@@ -253,6 +251,15 @@ mod tests {
                 let taken = check_value("CI", kind, &json(value)).is_ok();
                 assert_eq!(taken, mark != '_', "{kind:?} {value}");
             }
+        }
+    }
+
+    #[test]
+    fn a_datetime_is_taken_if_filters_read_it() {
+        let is_taken = |text: &str| check_value("D", Datetime, &json(&format!("{text:?}"))).is_ok();
+        assert!(is_taken("2026-01-01T00:00:00,5Z"));
+        for text in ["2026-01-01", "2026-01-01T00:00:00", "2026-01-01 00:00:00Z", "2026-01-01T00:00:60Z"] {
+            assert!(!is_taken(text), "{text}");
         }
     }
 

@@ -180,6 +180,28 @@ def changed_attributes_are_found(t):
     t.call("ListWorkflowExecutions", query=mine(t))
 
 
+@script(seconds=3)
+def datetimes(t):
+    """A start and an upsert take a Datetime only if a filter finds it."""
+    taken = ("2026-01-01T00:00:00,5Z", "2026-01-01T1:00:00Z", "2026-01-01T09:00:00+01:60")
+    refused = (
+        "2026-01-01",
+        "2026-01-01T00:00:00",
+        "2026-01-01 00:00:00Z",
+        "2026-01-01t00:00:00z",
+        "2026-01-01T00:00:60Z",
+        "2026-01-01T00:00:00+0530",
+    )
+    for number, text in enumerate(taken + refused):
+        fields = {"TemporalScheduledStartTime": payload(text)}
+        t.start(t.other(str(number)), search_attributes={"indexed_fields": fields})
+    until_listed(t, len(taken), "TemporalScheduledStartTime IS NOT NULL")
+    queue = t.queue_of("upsert")
+    t.start(task_queue={"name": queue})
+    t.complete(t.poll(queue), upsert_search_attributes(TemporalScheduledStartTime=refused[0]))
+    t.runs = {}
+
+
 @script(seconds=5)
 def last_pages(t):
     """A full page comes with a token, even if it is the last."""
