@@ -120,7 +120,8 @@ fn update(turn: &mut ScheduleTurn<'_>, update: &UpdateScheduleRequest) -> Result
     let (definition, flags) = define(update.schedule.clone().unwrap_or_default());
     let search_attributes =
         update.search_attributes.as_ref().map(|attributes| given(&attributes.indexed_fields));
-    turn.fact(ScheduleFact::Updated { at: turn.stamp.now, definition, search_attributes });
+    let memo = update.memo.as_ref().map(|memo| given(&memo.fields));
+    turn.fact(ScheduleFact::Updated { at: turn.stamp.now, definition, search_attributes, memo });
     turn.fact(ScheduleFact::Flagged(flags));
     turn.process_times();
     Ok(ScheduleReply::Done)

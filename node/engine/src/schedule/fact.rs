@@ -17,11 +17,12 @@ use crate::base::time::Time;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ScheduleFact {
     Created(Box<Creation>),
-    /// Absent search attributes are left as they are.
+    /// An absent memo and absent search attributes stay as they are.
     Updated {
         at: Time,
         definition: Given,
         search_attributes: Option<BTreeMap<String, Given>>,
+        memo: Option<BTreeMap<String, Given>>,
     },
     /// The flags changed; every such change raises the conflict token.
     Flagged(Flags),
@@ -124,10 +125,13 @@ pub fn evolve(state: &mut ScheduleState, fact: &ScheduleFact) {
                 ..ScheduleState::fresh(key)
             };
         }
-        ScheduleFact::Updated { at, definition, search_attributes } => {
+        ScheduleFact::Updated { at, definition, search_attributes, memo } => {
             state.definition = definition.clone();
             if let Some(search_attributes) = search_attributes {
                 state.search_attributes = search_attributes.clone();
+            }
+            if let Some(memo) = memo {
+                state.memo = memo.clone();
             }
             state.update_time = Some(*at);
         }

@@ -132,6 +132,25 @@ fn others_make_room() {
 }
 
 #[test]
+fn an_update_replaces_the_memo_if_it_has_one() {
+    check_said(
+        "schedule job memo=a,b
+         update   job
+         describe-schedule job
+         update   job memo=b,c
+         new-leader
+         describe-schedule job
+         update   job memo=none
+         describe-schedule job",
+        expect![[r#"
+            job: 0 actions, memo a b, token 2
+            job: 0 actions, memo b c, token 3
+            job: 0 actions, token 4
+        "#]],
+    );
+}
+
+#[test]
 fn all_at_once() {
     check_said(
         "schedule job every=60s overlap=allow-all

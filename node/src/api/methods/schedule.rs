@@ -82,6 +82,11 @@ pub(crate) async fn update(mut scope: Scope, mut request: UpdateScheduleRequest)
     check_action(&scope, &mut schedule)?;
     let bytes = define(&mut schedule)?;
     search_attributes::check(&scope, request.search_attributes.as_mut())?;
+    if request.memo.is_some() {
+        validate::memo(&mut request.memo, &scope.limits)?;
+        // An empty memo clears the one that is there.
+        request.memo.get_or_insert_default();
+    }
     request.schedule = Some(schedule);
     check_told(told_of_update(&request, bytes), &scope)?;
     name_request(&mut request.request_id);

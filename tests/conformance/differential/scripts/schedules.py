@@ -565,6 +565,17 @@ def updates_that_are_refused(t):
     delete(t)
 
 
+@script
+def memo_replaced(t):
+    """An update with a memo replaces the memo, and an empty one clears it. The judge refuses both."""
+    create(t, memo={"fields": {"old": payload(1)}})
+    for name, fields in (("replace", {"new": payload(2)}), ("clear", {})):
+        schedule = {"spec": {}, "action": action(t)}
+        t.call("UpdateSchedule", schedule_id=t.id, schedule=schedule, request_id=name, memo={"fields": fields})
+        t.note("memo", sorted(t.quiet("DescribeSchedule", schedule_id=t.id).memo.fields))
+    delete(t)
+
+
 # Lists
 
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use everlog_proto::api::{
-    common::v1::WorkflowType,
+    common::v1::{Memo, Payload, WorkflowType},
     enums::v1::ScheduleOverlapPolicy,
     schedule::v1::{
         BackfillRequest, IntervalSpec, Range, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies,
@@ -45,12 +45,17 @@ impl Story {
         line: &str,
     ) -> Result<Reply, Reject> {
         let request_id = word(words, "request").unwrap_or_default().to_owned();
+        let memo = word(words, "memo").map(|names| {
+            let names = names.split(',').filter(|name| *name != "none");
+            Memo { fields: names.map(|name| (name.to_owned(), Payload::default())).collect() }
+        });
         let request = match verb {
             "schedule" => ScheduleRequest::Create(Box::new(CreateScheduleRequest {
                 namespace: NAMESPACE.into(),
                 schedule_id: id.into(),
                 schedule: Some(schedule(id, words)),
                 request_id,
+                memo,
                 ..Default::default()
             })),
             "update" => ScheduleRequest::Update(Box::new(UpdateScheduleRequest {
@@ -59,6 +64,7 @@ impl Story {
                     .map(|token| token.parse::<i64>().unwrap().to_be_bytes().to_vec())
                     .unwrap_or_default(),
                 request_id,
+                memo,
                 ..Default::default()
             })),
             "trigger" | "pause" | "unpause" | "backfill" => {
@@ -236,6 +242,11 @@ fn describe(described: &DescribeScheduleResponse) -> String {
     }
     if state.paused || !state.notes.is_empty() {
         words.push(format!("{}: {:?}", if state.paused { "paused" } else { "not paused" }, state.notes));
+    }
+    if let Some(memo) = &described.memo {
+        let mut names: Vec<&str> = memo.fields.keys().map(String::as_str).collect();
+        names.sort_unstable();
+        words.push(format!("memo {}", names.join(" ")));
     }
     let token = described.conflict_token.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes));
     words.push(format!("token {token}"));
