@@ -32,7 +32,7 @@ MEASURES = {
 # Sets that are written as lists.
 UNORDERED = {"coreUsedFlags", "langUsedFlags"}
 # What a server may offer or not; see the raw gRPC scripts.
-OFFERS = {"capabilities", "supportsSchedules", "versioningInfo", "effectiveRateLimit"}
+OFFERS = {"capabilities", "versioningInfo", "effectiveRateLimit"}
 
 
 class Normaliser:

@@ -46,7 +46,7 @@ UNORDERED = {
 # Advice about load, which depends on how long a poll happened to wait; how far a change has spread already.
 HINTS = {"backlog_count_hint", "poller_scaling_decision", "routing_config_update_state"}
 # What a server may offer or not: it shall say only what is true of itself.
-OFFERS = {"capabilities", "supports_schedules"}
+OFFERS = {"capabilities"}
 # How the judge numbers what it stores.
 STORAGE = {"task_id_block"}
 # The API's RATE_LIMIT_SOURCE_SYSTEM.

@@ -250,7 +250,7 @@ fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceRespo
                 memo_size_limit_error: shown(settings.limits.memo_bytes_max),
                 workflow_task_completion_size_limit_error: COMPLETION_BYTES_MAX,
             }),
-            supports_schedules: false,
+            supports_schedules: true,
         }),
         config: Some(NamespaceConfig {
             workflow_execution_retention_ttl: Some(proto_duration(namespace.retention)),

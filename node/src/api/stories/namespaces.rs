@@ -50,7 +50,7 @@ async fn a_namespace_is_registered_once() {
     let capabilities = info.capabilities.unwrap();
     assert!(capabilities.eager_workflow_start && capabilities.worker_heartbeats);
     assert!(capabilities.poller_autoscaling && capabilities.worker_poll_complete_on_shutdown);
-    assert!(!info.supports_schedules);
+    assert!(info.supports_schedules);
     let by_id = DescribeNamespaceRequest { id: info.id, ..Default::default() };
     assert_eq!(server.refusal("DescribeNamespace", &by_id).await, "");
 }

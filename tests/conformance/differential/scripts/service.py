@@ -22,6 +22,30 @@ def system_info(t):
         "eager_workflow_start",
         "sdk_metadata",
         "count_group_by_execution_status",
+        "supports_schedules",
+        "build_id_based_versioning",
+        "nexus",
+    ):
+        t.note(name, getattr(info.capabilities, name))
+
+
+@script
+def capabilities_of_a_namespace(t):
+    """The capabilities that workers look at, for the features that both servers have."""
+    info = t.quiet("DescribeNamespace").namespace_info
+    t.note("supports_schedules", info.supports_schedules)
+    for name in (
+        "eager_workflow_start",
+        "sync_update",
+        "async_update",
+        "worker_heartbeats",
+        "workflow_pause",
+        "poller_autoscaling",
+        "poller_autoscaling_auto_enroll",
+        "standalone_activities",
+        "standalone_activity_start_delay",
+        "standalone_activity_operator_commands",
+        "standalone_nexus_operation",
     ):
         t.note(name, getattr(info.capabilities, name))
 
