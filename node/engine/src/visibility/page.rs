@@ -155,7 +155,8 @@ pub fn merge(parts: Vec<Part>, size: usize) -> Part {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     pub total: i64,
-    pub groups: BTreeMap<String, i64>,
+    /// By the number of a workflow's status, zero for other groups, and then by name: the real server's order.
+    pub groups: BTreeMap<(i32, String), i64>,
 }
 
 impl Counts {
@@ -176,7 +177,7 @@ impl Counts {
             }
         };
         self.total += 1;
-        *self.groups.entry(group).or_default() += 1;
+        *self.groups.entry((0, group)).or_default() += 1;
     }
 
     /// Counts runs of one status, all of which match.
@@ -184,7 +185,7 @@ impl Counts {
         self.total += runs;
         if filter.group_by() == Some(GroupBy::ExecutionStatus) {
             let status = WorkflowExecutionStatus::try_from(status).unwrap_or_default();
-            *self.groups.entry(status_name(status).to_owned()).or_default() += runs;
+            *self.groups.entry((status as i32, status_name(status).to_owned())).or_default() += runs;
         }
     }
 
@@ -196,7 +197,7 @@ impl Counts {
     }
 
     pub fn response(&self) -> CountWorkflowExecutionsResponse {
-        let group = |(name, count): (&String, &i64)| AggregationGroup {
+        let group = |((_, name), count): (&(i32, String), &i64)| AggregationGroup {
             group_values: vec![keyword(name)],
             count: *count,
         };

@@ -118,7 +118,8 @@ fn found(query: &str) -> String {
     if filter.group_by().is_some() {
         let mut counts = Counts::default();
         rows().iter().for_each(|row| counts.add(&filter, row));
-        let groups: Vec<_> = counts.groups.iter().map(|(name, count)| format!("{name}={count}")).collect();
+        let groups: Vec<_> =
+            counts.groups.iter().map(|((_, name), count)| format!("{name}={count}")).collect();
         return groups.join(" ");
     }
     let mut ids: Vec<_> =
@@ -302,6 +303,7 @@ fn counts_are_answered_in_groups() {
         counts.add(&filter, &row);
         other.add(&filter, &row);
     }
+    other.add(&filter, &closed(row("failed", 0, &[]), 1, WorkflowExecutionStatus::Failed));
     counts.merge(&other);
     let response = counts.response();
     let groups: Vec<_> = response
@@ -309,7 +311,8 @@ fn counts_are_answered_in_groups() {
         .iter()
         .map(|group| (String::from_utf8_lossy(&group.group_values[0].data).into_owned(), group.count))
         .collect();
-    assert_eq!(response.count, 8);
-    assert_eq!(groups, [("\"Running\"".to_owned(), 6), ("\"Terminated\"".to_owned(), 2)]);
+    assert_eq!(response.count, 9);
+    let expected = [("Running", 6), ("Failed", 1), ("Terminated", 2)];
+    assert_eq!(groups, expected.map(|(name, count)| (format!("{name:?}"), count)));
     assert_eq!(response.groups[0].group_values[0].metadata["type"], b"Keyword");
 }

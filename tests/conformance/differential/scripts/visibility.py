@@ -119,7 +119,7 @@ def count(t):
     t.call("CountWorkflowExecutions", query=mine(t, "ExecutionStatus = 'Nonsense'"))
     grouped = t.quiet("CountWorkflowExecutions", query=mine(t) + " GROUP BY ExecutionStatus")
     t.note("count", grouped.count)
-    for group in sorted(grouped.groups, key=lambda g: g.group_values[0].data):
+    for group in grouped.groups:
         t.record("group", t.renderer.message(group))
 
 
