@@ -2,8 +2,9 @@
 //!
 //! A key may have one value for everyone and others for single namespaces. Keys are compared without
 //! regard to case, as the real server does. A key that is not known here is a warning and no error:
-//! people bring the file that they have. A value that cannot be read is an error: a limit that is
-//! silently not in force is worse than a node that doesn't start.
+//! people bring the file that they have. Known keys that change nothing here pass in silence.
+//! A value that cannot be read is an error: a limit that is silently not in force is worse than a node
+//! that doesn't start.
 
 use std::{
     collections::HashMap,
@@ -57,6 +58,22 @@ pub struct ApiLimits {
     pub cancel_polls_on_shutdown: bool,
     /// `history.longPollExpirationInterval`
     pub history_poll_timeout: Duration,
+    /// `activity.longPollTimeout`
+    pub activity_poll_timeout: Duration,
+    /// `activity.enableStandalone`
+    pub standalone_activities: bool,
+    /// `frontend.enableSchedules`
+    pub schedules: bool,
+    /// `frontend.enableBatcher`
+    pub batches: bool,
+    /// `frontend.enableUpdateWorkflowExecution`
+    pub updates: bool,
+    /// `system.enableDeploymentVersions`
+    pub deployments: bool,
+    /// `frontend.WorkerHeartbeatsEnabled`
+    pub worker_heartbeats: bool,
+    /// `frontend.pollerAutoscalingAutoEnroll`
+    pub pollers_scale_by_default: bool,
     /// `system.enableTokenNamespaceEnforcement`
     pub token_namespace_enforced: bool,
     /// `frontend.disableListVisibilityByFilter`
@@ -96,6 +113,14 @@ impl Default for ApiLimits {
             poll_timeout: Duration::from_secs(60),
             cancel_polls_on_shutdown: true,
             history_poll_timeout: Duration::from_secs(20),
+            activity_poll_timeout: Duration::from_secs(20),
+            standalone_activities: true,
+            schedules: true,
+            batches: true,
+            updates: true,
+            deployments: true,
+            worker_heartbeats: true,
+            pollers_scale_by_default: false,
             token_namespace_enforced: true,
             list_by_filter_disabled: false,
             batches_max: 1,
@@ -123,6 +148,8 @@ impl ApiLimits {
 pub enum Error {
     #[error("`{key}` is not a setting of this server")]
     UnknownKey { key: String },
+    #[error("`{key}` is always true in this server")]
+    AlwaysOn { key: String },
     #[error("`{key}` cannot be {value}: {expected} is expected")]
     Value { key: String, value: String, expected: &'static str },
 }
@@ -153,11 +180,11 @@ impl DynamicConfig {
         let mut unknown = Vec::new();
         for (key, value) in pairs {
             let (key, text) = (key.as_ref(), value.as_ref());
+            let value = serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()));
             let Some(setting) = find(key) else {
-                unknown.push(Error::UnknownKey { key: key.to_owned() }.to_string());
+                unknown.extend(warning(key, &value).map(|warning| warning.to_string()));
                 continue;
             };
-            let value = serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()));
             match value {
                 Value::Array(list) => {
                     for constrained in list {
@@ -235,6 +262,72 @@ fn find(key: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.key.eq_ignore_ascii_case(key))
 }
 
+/// Switches of features that cannot be switched off here.
+const ALWAYS_ON: &[&str] = &[
+    "activity.startDelayEnabled",
+    "component.nexusoperations.recordCancelRequestCompletionEvents",
+    "frontend.ListWorkersEnabled",
+    "frontend.activityAPIsEnabled",
+    "frontend.enableExecuteMultiOperation",
+    "frontend.enableUpdateWorkflowExecutionAsyncAccepted",
+    "history.enableCHASMSignalBacklinks",
+    "history.enableRequestIdRefLinks",
+    "history.enableStandaloneActivityOperatorCommands",
+    "matching.enableFairness",
+    "system.enableExecuteMultiOperation",
+    "system.enableNexus",
+    "system.enableSendTargetVersionChanged",
+];
+
+/// Keys that test environments pass, and that mean nothing here.
+const WITHOUT_EFFECT: &[&str] = &[
+    // Parts of the real server: its caches, databases, services and engines.
+    "frontend.enableServerVersionCheck",
+    "frontend.persistenceMaxQPS",
+    "history.enableCHASMCallbacks",
+    "history.enableChasm",
+    "history.enableTransitionHistory",
+    "history.hostLevelCacheMaxSize",
+    "history.persistenceMaxQPS",
+    "history.rps",
+    "matching.numTaskqueueReadPartitions",
+    "matching.numTaskqueueWritePartitions",
+    "matching.persistenceMaxQPS",
+    "matching.rps",
+    "matching.useNewMatcher",
+    "nexusoperation.enableChasmWorkflowOperations",
+    "system.forceSearchAttributesCacheRefreshOnRead",
+    "system.refreshNexusEndpointsMinWait",
+    // Names that the real server does not read either.
+    "frontend.enableActivityEagerExecution",
+    "frontend.enableEagerWorkflowStart",
+    "frontend.forceSearchAttributesCacheRefreshOnRead",
+    // Features that are missing. Their calls are refused, and no capability names them.
+    "frontend.WorkerCommandsEnabled",
+    "frontend.enableBatchOperationsForStandaloneActivities",
+    "frontend.workerVersioningDataAPIs",
+    "frontend.workerVersioningRuleAPIs",
+    "frontend.workerVersioningWorkflowAPIs",
+    "history.enableWorkflowTaskCompletionPagination",
+    "system.enableCancelActivityWorkerCommand",
+    "system.enableDeployments",
+    "worker.buildIdScavengerEnabled",
+    "worker.removableBuildIdDurationSinceDefault",
+];
+
+/// The warning about a key that is no setting, if it needs one.
+fn warning(key: &str, value: &Value) -> Option<Error> {
+    let is_among = |keys: &[&str]| keys.iter().any(|known| known.eq_ignore_ascii_case(key));
+    if is_among(ALWAYS_ON) {
+        let is_on = match value {
+            Value::Array(list) => list.iter().all(|constrained| switch(&constrained["value"]) == Ok(true)),
+            value => switch(value) == Ok(true),
+        };
+        return (!is_on).then(|| Error::AlwaysOn { key: key.to_owned() });
+    }
+    (!is_among(WITHOUT_EFFECT)).then(|| Error::UnknownKey { key: key.to_owned() })
+}
+
 /// One line for each key: the field and how its value is read.
 macro_rules! settings {
     ($($key:literal => $part:ident.$field:ident: $read:ident,)*) => {
@@ -250,6 +343,8 @@ macro_rules! settings {
 
 settings! {
     "limit.blobSize.error" => limits.blob_bytes_max: count,
+    "limit.blobSize.warn" => limits.blob_bytes_warn: count,
+    "limit.mutableStateActivityFailureSize.error" => limits.activity_failure_bytes_max: count,
     "limit.memoSize.error" => limits.memo_bytes_max: count,
     "limit.maxIDLength" => limits.id_bytes_max: count,
     "limit.historyCount.error" => limits.history_events_max: signed_count,
@@ -303,6 +398,14 @@ settings! {
     "matching.longPollExpirationInterval" => api.poll_timeout: duration,
     "frontend.enableCancelWorkerPollsOnShutdown" => api.cancel_polls_on_shutdown: switch,
     "history.longPollExpirationInterval" => api.history_poll_timeout: duration,
+    "activity.longPollTimeout" => api.activity_poll_timeout: duration,
+    "activity.enableStandalone" => api.standalone_activities: switch,
+    "frontend.enableSchedules" => api.schedules: switch,
+    "frontend.enableBatcher" => api.batches: switch,
+    "frontend.enableUpdateWorkflowExecution" => api.updates: switch,
+    "system.enableDeploymentVersions" => api.deployments: switch,
+    "frontend.WorkerHeartbeatsEnabled" => api.worker_heartbeats: switch,
+    "frontend.pollerAutoscalingAutoEnroll" => api.pollers_scale_by_default: switch,
     "system.enableTokenNamespaceEnforcement" => api.token_namespace_enforced: switch,
     "frontend.MaxConcurrentBatchOperationPerNamespace" => api.batches_max: count,
     "system.namespaceMinRetentionLocal" => api.retention_min: duration,
@@ -433,6 +536,19 @@ mod tests {
         let mut keys: Vec<&str> = SETTINGS.iter().map(|setting| setting.key).collect();
         keys.sort_unstable();
         assert_eq!(told, keys);
+    }
+
+    #[test]
+    fn keys_that_change_nothing_pass_in_silence_and_are_in_the_document() {
+        let document = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md"));
+        for key in ALWAYS_ON.iter().chain(WITHOUT_EFFECT) {
+            assert!(find(key).is_none() && document.contains(&format!("`{key}`")), "{key}");
+            assert_eq!(read(&[(*key, "true")]).unwrap().1, [""; 0]);
+        }
+        for off in ["false", r#"[{"value": true}, {"value": false, "constraints": {"namespace": "n"}}]"#] {
+            let (_, warnings) = read(&[("system.enableNexus", off), ("history.enableChasm", off)]).unwrap();
+            assert_eq!(warnings, ["`system.enableNexus` is always true in this server"]);
+        }
     }
 
     #[test]

@@ -124,7 +124,11 @@ pub(crate) async fn describe(scope: Scope, request: DescribeActivityExecutionReq
         StandaloneRequest::Read { run_id }
     } else {
         let seen = SeenToken::seen(&request.long_poll_token, &key.run(&run_id))?;
-        StandaloneRequest::Watch { run_id, until: Until::Changed { seen }, timeout_ms: patience_ms(&scope) }
+        StandaloneRequest::Watch {
+            run_id,
+            until: Until::Changed { seen },
+            timeout_ms: patience_ms(&scope, Kind::Activity),
+        }
     };
     let now = || scope.call.shared.backend.now();
     ask_at_home(&scope, &key, Repeat::Safe, read, |reply| match reply {
@@ -160,7 +164,11 @@ pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) ->
     check_run_id(&request.run_id)?;
     let key = key(&scope, &request.activity_id);
     let run_id = request.run_id;
-    let watch = StandaloneRequest::Watch { run_id, until: Until::Closed, timeout_ms: patience_ms(&scope) };
+    let watch = StandaloneRequest::Watch {
+        run_id,
+        until: Until::Closed,
+        timeout_ms: patience_ms(&scope, Kind::Activity),
+    };
     ask_at_home(&scope, &key, Repeat::Safe, watch, |reply| match reply {
         Reply::Standalone(Some(state)) => Some(encode(&PollActivityExecutionResponse {
             run_id: state.run_id().to_owned(),

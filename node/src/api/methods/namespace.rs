@@ -233,14 +233,15 @@ fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceRespo
             // What is not named here does not work, and workers do without it.
             capabilities: Some(Capabilities {
                 eager_workflow_start: settings.limits.eager_workflow_start,
-                sync_update: true,
+                sync_update: settings.api.updates,
                 async_update: true,
-                worker_heartbeats: true,
+                worker_heartbeats: settings.api.worker_heartbeats,
                 poller_autoscaling: true,
                 worker_poll_complete_on_shutdown: settings.api.cancel_polls_on_shutdown,
-                standalone_activities: true,
-                standalone_activity_start_delay: true,
-                standalone_activity_operator_commands: true,
+                poller_autoscaling_auto_enroll: settings.api.pollers_scale_by_default,
+                standalone_activities: settings.api.standalone_activities,
+                standalone_activity_start_delay: settings.api.standalone_activities,
+                standalone_activity_operator_commands: settings.api.standalone_activities,
                 standalone_nexus_operation: settings.api.standalone_nexus_operations,
                 workflow_pause: settings.api.workflow_pause,
                 ..Capabilities::default()
@@ -250,7 +251,7 @@ fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceRespo
                 memo_size_limit_error: shown(settings.limits.memo_bytes_max),
                 workflow_task_completion_size_limit_error: COMPLETION_BYTES_MAX,
             }),
-            supports_schedules: true,
+            supports_schedules: settings.api.schedules,
         }),
         config: Some(NamespaceConfig {
             workflow_execution_retention_ttl: Some(proto_duration(namespace.retention)),

@@ -190,7 +190,11 @@ pub(crate) async fn describe(scope: Scope, request: DescribeNexusOperationExecut
         StandaloneRequest::Read { run_id }
     } else {
         let seen = SeenToken::seen(token, &key.run(&run_id))?;
-        StandaloneRequest::Watch { run_id, until: Until::Changed { seen }, timeout_ms: patience_ms(&scope) }
+        StandaloneRequest::Watch {
+            run_id,
+            until: Until::Changed { seen },
+            timeout_ms: patience_ms(&scope, Kind::Operation),
+        }
     };
     let now = || scope.call.shared.backend.now();
     ask_at_home(&scope, &key, Repeat::Safe, read, |reply| match reply {
@@ -234,7 +238,11 @@ pub(crate) async fn poll(scope: Scope, request: PollNexusOperationExecutionReque
     check_id(&scope, &request.operation_id)?;
     check_run_id(&request.run_id)?;
     let key = key(&scope, &request.operation_id);
-    let watch = StandaloneRequest::Watch { run_id: request.run_id, until, timeout_ms: patience_ms(&scope) };
+    let watch = StandaloneRequest::Watch {
+        run_id: request.run_id,
+        until,
+        timeout_ms: patience_ms(&scope, Kind::Operation),
+    };
     ask_at_home(&scope, &key, Repeat::Safe, watch, |reply| match reply {
         Reply::Standalone(Some(state)) => Some(encode(&stage(&state))),
         Reply::Standalone(None) => Some(encode(&PollNexusOperationExecutionResponse::default())),

@@ -1,4 +1,4 @@
-//! What a server with its default settings does not do, in its words.
+//! What a server with its default settings does not do, and what its operator has switched off, in its words.
 
 use everlog_engine::base::reject::Reject;
 use everlog_proto::api::{
@@ -15,6 +15,26 @@ use crate::api::{
     call::{Answer, Call, Scope},
     status,
 };
+
+/// Refuses the calls of a feature that is on by default and was switched off.
+pub(crate) fn check_switches(scope: &Scope) -> Result<(), Status> {
+    let (api, method) = (scope.call.shared.api(&scope.namespace.name), scope.call.operation);
+    let of_updates = ["UpdateWorkflowExecution", "PollWorkflowExecutionUpdate", "ExecuteMultiOperation"];
+    let subject = if !api.standalone_activities && method.contains("ActivityExecution") {
+        return Err(Status::unimplemented("Standalone activity is disabled"));
+    } else if !api.schedules && method.contains("Schedule") {
+        "Schedules are"
+    } else if !api.batches && method.contains("BatchOperation") {
+        "Batch operation feature are"
+    } else if !api.deployments && method.contains("WorkerDeployment") {
+        "Worker Deployment Versions are"
+    } else if !api.updates && of_updates.contains(&method) {
+        "UpdateWorkflowExecution operation is"
+    } else {
+        return Ok(());
+    };
+    Err(status::of_reject(Reject::PermissionDenied(format!("{subject} disabled on this namespace."))))
+}
 
 fn rules(method: &str) -> Answer {
     Err(Status::unimplemented(format!("method {method} not supported")))

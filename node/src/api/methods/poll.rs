@@ -94,7 +94,7 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
     worker_version(&scope, stamp.as_ref(), request.deployment_options.as_ref(), Some(&queue))?;
     if !scope.call.forwarded {
-        scope.call.shared.backend.hear_workers(scope.namespace_id(), &request.worker_heartbeat);
+        super::worker::hear(&scope, &request.worker_heartbeat);
     }
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
     let poll = Poll { build_id, ..poll(&scope, &queue, &request.identity, &request.worker_instance_key) };

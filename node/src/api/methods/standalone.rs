@@ -7,7 +7,7 @@ use everlog_engine::{
     base::{codec, limits::Limits, time::Time},
     runs::{
         reply::Reply,
-        standalone::{Standalone, StandaloneKey, StandaloneRun, request::StandaloneRequest},
+        standalone::{Kind, Standalone, StandaloneKey, StandaloneRun, request::StandaloneRequest},
     },
 };
 use everlog_proto::{
@@ -63,8 +63,12 @@ pub(crate) async fn tell(
 }
 
 /// How long a long poll may wait, in milliseconds.
-pub(crate) fn patience_ms(scope: &Scope) -> u64 {
-    let longest = scope.call.shared.api(&scope.namespace.name).history_poll_timeout;
+pub(crate) fn patience_ms(scope: &Scope, kind: Kind) -> u64 {
+    let api = scope.call.shared.api(&scope.namespace.name);
+    let longest = match kind {
+        Kind::Activity => api.activity_poll_timeout,
+        Kind::Operation => api.history_poll_timeout,
+    };
     let patience = scope.call.remaining().map_or(longest, |remaining| remaining.saturating_sub(POLL_BUFFER));
     patience.min(longest).as_millis() as u64
 }

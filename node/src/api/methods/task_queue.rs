@@ -117,7 +117,7 @@ pub(crate) async fn partitions(scope: Scope, mut request: ListTaskQueuePartition
 pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest) -> Answer {
     let shared = &scope.call.shared;
     if let Some(last) = &request.worker_heartbeat {
-        shared.backend.hear_workers(scope.namespace_id(), std::slice::from_ref(last));
+        super::worker::hear(&scope, std::slice::from_ref(last));
     }
     let ends_polls = shared.api(&scope.namespace.name).cancel_polls_on_shutdown;
     let worker = WorkerShutdown {

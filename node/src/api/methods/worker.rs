@@ -22,8 +22,15 @@ use crate::api::{
 const TOKEN_KIND: u8 = b'J';
 const TOKEN_VERSION: u8 = 1;
 
+/// Notes what workers say of themselves, unless that is switched off.
+pub(crate) fn hear(scope: &Scope, heartbeats: &[WorkerHeartbeat]) {
+    if scope.call.shared.api(&scope.namespace.name).worker_heartbeats {
+        scope.call.shared.backend.hear_workers(scope.namespace_id(), heartbeats);
+    }
+}
+
 pub(crate) async fn heartbeat(scope: Scope, request: RecordWorkerHeartbeatRequest) -> Answer {
-    scope.call.shared.backend.hear_workers(scope.namespace_id(), &request.worker_heartbeat);
+    hear(&scope, &request.worker_heartbeat);
     Ok(encode(&RecordWorkerHeartbeatResponse {}))
 }
 

@@ -56,6 +56,37 @@ async fn a_namespace_is_registered_once() {
 }
 
 #[tokio::test]
+async fn a_feature_that_is_switched_off_is_refused_and_not_advertised() {
+    let off = [
+        "activity.enableStandalone",
+        "frontend.enableSchedules",
+        "frontend.enableBatcher",
+        "frontend.enableUpdateWorkflowExecution",
+        "system.enableDeploymentVersions",
+        "frontend.WorkerHeartbeatsEnabled",
+    ];
+    let server = Fake::default().serve_with(DynamicConfig::read(off.map(|key| (key, "false"))).unwrap().0);
+    // All these requests have the namespace in their first field.
+    let request = DescribeNamespaceRequest { namespace: NAMESPACE.into(), ..Default::default() };
+    for (method, refusal) in [
+        ("CountActivityExecutions", "Standalone activity is disabled"),
+        ("ListSchedules", "Schedules are disabled on this namespace."),
+        ("ListBatchOperations", "Batch operation feature are disabled on this namespace."),
+        ("ListWorkerDeployments", "Worker Deployment Versions are disabled on this namespace."),
+        ("UpdateWorkflowExecution", "UpdateWorkflowExecution operation is disabled on this namespace."),
+        ("UpdateWorkflowExecutionOptions", "WorkflowId is not set on request."),
+    ] {
+        assert_eq!(server.refusal(method, &request).await, refusal, "{method}");
+    }
+    let described: DescribeNamespaceResponse = server.call("DescribeNamespace", &request).await.unwrap();
+    let info = described.namespace_info.unwrap();
+    let can = info.capabilities.unwrap();
+    assert!(
+        !(info.supports_schedules || can.standalone_activities || can.sync_update || can.worker_heartbeats)
+    );
+}
+
+#[tokio::test]
 async fn a_namespace_is_changed_in_parts() {
     let server = Fake::default().serve();
     let update = async |info: UpdateNamespaceInfo, retention: Option<prost_types::Duration>| {

@@ -38,6 +38,7 @@ async fn scoped<R: ApiRequest, Handled: Future<Output = Answer> + Send>(
     let attempt = authorize(&call, &request).await?;
     // Dropped with the call, which is what counts it.
     let (scope, _waiting) = admit(call, &request).await?;
+    off::check_switches(&scope)?;
     on_behalf(attempt, handler(scope, request)).await
 }
 
