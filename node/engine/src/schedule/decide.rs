@@ -20,7 +20,7 @@ use super::{
     fact::{Creation, ScheduleFact},
     request::{self, ScheduleReply, ScheduleRequest, parse_token, token_bytes},
     state::{Action, Backfill, Flags, Given},
-    turn::ScheduleTurn,
+    turn::{Cause, ScheduleTurn},
 };
 use crate::base::{reject::Reject, time::Time};
 
@@ -149,7 +149,7 @@ fn is_repeated(turn: &mut ScheduleTurn<'_>, request_id: &str) -> bool {
 fn apply_patch(turn: &mut ScheduleTurn<'_>, patch: &everlog_proto::api::schedule::v1::SchedulePatch) {
     if let Some(trigger) = &patch.trigger_immediately {
         let at = trigger.scheduled_time.as_ref().map_or(turn.stamp.now, Time::from_proto);
-        if !turn.buffer(at, at, trigger.overlap_policy, true) {
+        if !turn.buffer(at, at, trigger.overlap_policy, Cause::Trigger) {
             turn.fact(ScheduleFact::Dropped(1));
         }
     }

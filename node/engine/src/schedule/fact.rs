@@ -158,6 +158,9 @@ pub fn evolve(state: &mut ScheduleState, fact: &ScheduleFact) {
         }
         ScheduleFact::Launching(launch) => {
             state.buffered.retain(|start| start.number != launch.start.number);
+            if launch.start.triggered && !launch.tracked {
+                state.last_untracked_trigger = Some(launch.start.nominal);
+            }
             state.launching.push(launch.clone());
         }
         ScheduleFact::Launched { number, run_id, at } => launched(state, *number, run_id, *at),

@@ -71,6 +71,7 @@ mod tests {
                 at: Time(0),
                 overlap: *policy as i32,
                 manual: false,
+                triggered: false,
             })
             .collect();
         sort(&starts, is_running, |policy| Policy::try_from(policy).unwrap_or_default())

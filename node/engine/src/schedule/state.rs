@@ -86,6 +86,8 @@ pub struct ScheduleState {
     /// Workflows that count as running, by the first run of their chain.
     pub running: Vec<Running>,
     pub recent: Vec<Action>,
+    /// The time of the latest trigger whose workflow nobody looks at. Backfills may push it out of `recent`.
+    pub last_untracked_trigger: Option<Time>,
     pub backfills: Vec<Backfill>,
     pub counts: Counts,
     pub last_result: Option<Given>,
@@ -127,6 +129,8 @@ pub struct BufferedStart {
     pub overlap: i32,
     /// Triggered or backfilled: neither a pause nor a limit of actions keeps it back.
     pub manual: bool,
+    /// Triggered: a run of its own, even if another start has the same time.
+    pub triggered: bool,
 }
 
 /// A start on its way. Its request id makes sure that it happens once, however often it is asked for.
@@ -200,6 +204,7 @@ impl ScheduleState {
             launching: Vec::new(),
             running: Vec::new(),
             recent: Vec::new(),
+            last_untracked_trigger: None,
             backfills: Vec::new(),
             counts: Counts::default(),
             last_result: None,

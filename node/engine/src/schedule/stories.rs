@@ -162,6 +162,37 @@ fn all_at_once() {
     );
 }
 
+/// They meet a start by the calendar, each other, and each other behind a backfill and a new leader.
+#[test]
+fn triggers_of_one_second_run_each() {
+    check_said(
+        "schedule job every=60s overlap=allow-all
+         wait     20s
+         trigger  job
+         describe-schedule job
+         wait     1s
+         trigger  job
+         mute
+         trigger  job
+         trigger  job
+         unmute
+         new-leader
+         describe-schedule job
+         backfill job from=1h to=80m
+         trigger  job
+         trigger  job overlap=skip
+         describe-schedule job
+         take     job-2001-09-09T01:47:00Z-2
+         take     job-2001-09-09T01:47:01Z
+         take     job-2001-09-09T01:47:01Z-4",
+        expect![[r#"
+            job: 2 actions, token 1, next +80s
+            job: 5 actions, token 1, next +80s
+            job: 27 actions, 1 running, token 1, next +80s
+        "#]],
+    );
+}
+
 /// Each nominal time is acted upon once, whenever leaders change and whatever is lost.
 #[test]
 fn leaders_change() {

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use everlog_proto::api::{
-    enums::v1::ScheduleOverlapPolicy as Policy,
+    enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus},
     schedule::v1::{Schedule, SchedulePolicies},
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -99,6 +99,14 @@ pub fn fill_in_policies(policies: &mut SchedulePolicies) {
     policies.catchup_window = Some(proto_duration(window));
 }
 
+/// Why a start is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    Spec,
+    Backfill,
+    Trigger,
+}
+
 #[derive(Debug)]
 pub struct ScheduleTurn<'a> {
     pub stamp: &'a Stamp<'a>,
@@ -180,7 +188,8 @@ impl<'a> ScheduleTurn<'a> {
             } else if now.since(due.at) > catchup_window {
                 missed += 1;
             } else {
-                dropped += i64::from(!self.buffer(due.nominal, due.at, Policy::Unspecified as i32, false));
+                dropped +=
+                    i64::from(!self.buffer(due.nominal, due.at, Policy::Unspecified as i32, Cause::Spec));
             }
         }
         if missed > 0 {
@@ -195,12 +204,13 @@ impl<'a> ScheduleTurn<'a> {
     }
 
     /// Adds a start to the buffer, if there is room.
-    pub fn buffer(&mut self, nominal: Time, at: Time, overlap: i32, manual: bool) -> bool {
+    pub fn buffer(&mut self, nominal: Time, at: Time, overlap: i32, cause: Cause) -> bool {
         if self.state.buffered.len() >= BUFFERED_STARTS_MAX {
             return false;
         }
         let number = self.state.next_start;
-        self.fact(ScheduleFact::Buffered(BufferedStart { number, nominal, at, overlap, manual }));
+        let (manual, triggered) = (cause != Cause::Spec, cause == Cause::Trigger);
+        self.fact(ScheduleFact::Buffered(BufferedStart { number, nominal, at, overlap, manual, triggered }));
         // Whether something still runs has to be found out again.
         self.seen_running.clear();
         true
@@ -226,7 +236,7 @@ impl<'a> ScheduleTurn<'a> {
             let Some(backfill) = self.state.backfills.first().cloned() else { return };
             let times = self.search(backfill.after, backfill.until, budget);
             for due in &times.due {
-                self.buffer(due.nominal, due.at, backfill.overlap, true);
+                self.buffer(due.nominal, due.at, backfill.overlap, Cause::Backfill);
             }
             self.fact(if times.complete {
                 ScheduleFact::BackfillEnded
@@ -288,7 +298,7 @@ impl<'a> ScheduleTurn<'a> {
             deadline.since(now).clamp(LAUNCH_PATIENCE_MIN, LAUNCH_PATIENCE_MAX)
         };
         let launch = Launch {
-            workflow_id: format!("{}-{}", self.base_workflow_id(), seconds_text(start.nominal)),
+            workflow_id: self.workflow_id(&start),
             request_id: request_id(&self.state.incarnation, start.number),
             tracked,
             give_up_at: now + patience,
@@ -297,10 +307,20 @@ impl<'a> ScheduleTurn<'a> {
         self.fact(ScheduleFact::Launching(launch));
     }
 
-    fn base_workflow_id(&self) -> String {
-        super::start::action(&self.compiled.schedule)
-            .map(|action| action.workflow_id.clone())
-            .unwrap_or_default()
+    /// The action's id and the second of the start. A trigger adds its number if a workflow with that id may
+    /// still run. Other starts do not: for them the id says that their time has had its workflow.
+    fn workflow_id(&self, start: &BufferedStart) -> String {
+        let base = super::start::action(&self.compiled.schedule).map_or("", |action| &action.workflow_id);
+        let second = seconds_text(start.nominal);
+        let id = format!("{base}-{second}");
+        let (state, running) = (&self.state, WorkflowExecutionStatus::Running as i32);
+        let is_taken = || {
+            state.last_untracked_trigger.is_some_and(|time| seconds_text(time) == second)
+                || state.launching.iter().any(|launch| launch.workflow_id == id)
+                || state.running.iter().any(|running| running.workflow_id == id)
+                || state.recent.iter().any(|action| action.workflow_id == id && action.status == running)
+        };
+        if start.triggered && is_taken() { format!("{id}-{}", start.number) } else { id }
     }
 
     /// What follows from the request, or from the time: backfills, starts, and when to look again.

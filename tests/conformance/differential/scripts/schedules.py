@@ -60,7 +60,7 @@ def patch(t, request_id="", **fields):
 
 
 def trigger(t, at=None, **fields):
-    """Starts now, for a time of its own: two triggers in a second would share a workflow id."""
+    """Starts now, for a time of its own: the judge runs one trigger a second."""
     if at is not None:
         fields["scheduled_time"] = {"seconds": at}
     return patch(t, trigger_immediately=fields)
@@ -562,6 +562,17 @@ def updates_that_are_refused(t):
     update(task_queue=None)
     update(cron_schedule="* * * * *")
     describe(t)
+    delete(t)
+
+
+@script(seconds=2)
+def triggered_in_one_second(t):
+    """Each trigger gets a workflow. The judge starts one for each second."""
+    create(t, policies={"overlap_policy": "SCHEDULE_OVERLAP_POLICY_ALLOW_ALL"})
+    for at in [SUNDAY] * 5 + [SUNDAY + 1]:
+        trigger(t, at=at)
+    until(t, lambda d: any(a.schedule_time.seconds > SUNDAY for a in d.info.recent_actions), "the last action")
+    t.note("actions", t.quiet("DescribeSchedule", schedule_id=t.id).info.action_count)
     delete(t)
 
 
