@@ -2,6 +2,8 @@
 //!
 //! A moment matches if its civil time in the zone is in every set. Where clocks are set back a civil time
 //! comes twice and matches twice; where they are set forward the skipped times match never.
+//! A calendar with `dst=once` in its comment matches the first of the two, and for skipped times the moment of
+//! the change.
 
 use everlog_proto::api::schedule::v1::{Range, StructuredCalendarSpec};
 
@@ -9,6 +11,8 @@ pub(super) const YEAR_MIN: i32 = 2000;
 /// Later times are never searched for.
 pub(super) const YEAR_MAX: i32 = 2100;
 const DAY_SECONDS: i64 = 24 * 60 * 60;
+/// A word in a comment: every SDK can set one, and keeps it through an update.
+const ONCE: &str = "dst=once";
 /// Sets of all seconds or minutes, and of all hours.
 const ALL_60: u64 = (1 << 60) - 1;
 const ALL_24: u64 = (1 << 24) - 1;
@@ -23,6 +27,8 @@ pub(super) struct Calendar {
     weekday: u64,
     /// From [`YEAR_MIN`] on; none means every year.
     year: Option<u128>,
+    /// Each of its civil times comes once, whatever the clocks do.
+    pub(super) once: bool,
 }
 
 impl Calendar {
@@ -36,8 +42,9 @@ impl Calendar {
             month: bits(&spec.month, 12),
             weekday: bits(&spec.day_of_week, 6),
             year: (!spec.year.is_empty()).then(|| years(&spec.year)),
+            once: spec.comment.split(|c: char| !c.is_alphanumeric() && c != '=').any(|word| word == ONCE),
         };
-        let Calendar { second, minute, hour, day, month, weekday, year } = &calendar;
+        let Calendar { second, minute, hour, day, month, weekday, year, .. } = &calendar;
         let sets = [second, minute, hour, day, month, weekday];
         let names_some = sets.into_iter().all(|set| *set != 0) && *year != Some(0);
         names_some.then_some(calendar)
@@ -50,10 +57,10 @@ impl Calendar {
 }
 
 /// The first civil time at or after this one that a calendar may name: it does if this is the time asked about.
-pub(super) fn next_named(calendars: &[Calendar], civil: Civil) -> Civil {
+pub(super) fn next_named<'a>(calendars: impl Iterator<Item = &'a Calendar>, civil: Civil) -> Civil {
     let weekday = civil.weekday();
     let mut named = Sets::default();
-    for calendar in calendars.iter().filter(|calendar| calendar.has_year(civil.year)) {
+    for calendar in calendars.filter(|calendar| calendar.has_year(civil.year)) {
         named.month |= calendar.month;
         if has(calendar.month, civil.month) && has(calendar.day, civil.day) && has(calendar.weekday, weekday)
         {

@@ -52,29 +52,42 @@ pub(super) enum Found {
     Unfinished(i64),
 }
 
+/// A span of constant offset: within it, all is done in civil time.
+#[derive(Clone, Copy, Debug, Default)]
+struct Stretch {
+    offset: i64,
+    /// Not included.
+    end: i64,
+    /// The clocks were set back, and show these civil times for the second time.
+    is_repeated: bool,
+    /// The clocks were set forward at this second, over a time that has to come once.
+    made_up_at: Option<i64>,
+}
+
 impl Named {
     /// The first named second in a span that is not excluded.
     pub(super) fn next(&self, from: i64, until: i64, excluded: &[Calendar], steps: &mut Steps) -> Found {
         let mut at = from;
         let mut hit = i64::MIN;
-        // The stretch of constant offset around `at`: within it, all is done in civil time.
-        let (mut offset, mut change) = (0, i64::MIN);
+        let mut stretch = Stretch { end: i64::MIN, ..Stretch::default() };
         while at <= until {
             if steps.used_up() {
                 return Found::Unfinished(at);
             }
             steps.take(1 + self.calendars.len());
-            if at >= change {
-                (offset, change) = (self.zone.offset(at), self.zone.next_change(at).unwrap_or(i64::MAX));
+            if at >= stretch.end {
+                stretch = self.stretch(at, steps);
             }
+            let Stretch { offset, end, is_repeated, made_up_at } = stretch;
             if hit < at {
                 steps.take(self.intervals.len());
                 hit = self.next_hit(at);
             }
             let civil = Civil::at(at + offset);
-            let mut next = hit;
-            if hit > at && !self.calendars.is_empty() {
-                next = hit.min(next_named(&self.calendars, civil).seconds() - offset);
+            let mut next = if made_up_at == Some(at) { at } else { hit };
+            if next > at && !self.calendars.is_empty() {
+                let calendars = self.calendars.iter().filter(|calendar| !(is_repeated && calendar.once));
+                next = next.min(next_named(calendars, civil).seconds() - offset);
             }
             if next == at {
                 steps.take(excluded.len());
@@ -83,9 +96,31 @@ impl Named {
                     return Found::At(at);
                 }
             }
-            at = next.min(change);
+            at = next.min(end);
         }
         Found::Nothing
+    }
+
+    /// The stretch that begins at a second.
+    fn stretch(&self, at: i64, steps: &mut Steps) -> Stretch {
+        let (offset, end) = (self.zone.offset(at), self.zone.next_change(at).unwrap_or(i64::MAX));
+        let plain = Stretch { offset, end, ..Stretch::default() };
+        let once = || self.calendars.iter().filter(|calendar| calendar.once);
+        let Some(change) = once().next().and_then(|_| self.zone.last_change(at)) else { return plain };
+        // The first civil time that the clocks did not show before the change.
+        let mut civil = change + self.zone.offset(change - 1);
+        if civil > at + offset {
+            return Stretch { end: end.min(civil - offset), is_repeated: true, ..plain };
+        }
+        while at == change && civil < at + offset {
+            steps.take(self.calendars.len());
+            let next = next_named(once(), Civil::at(civil)).seconds();
+            if next == civil {
+                return Stretch { made_up_at: Some(at), ..plain };
+            }
+            civil = next;
+        }
+        plain
     }
 
     /// The first second from this one on at which an interval ends.

@@ -77,6 +77,46 @@ fn clocks_change() {
 }
 
 #[test]
+fn once_a_day_across_a_change_of_clocks() {
+    let three = |text: &str, after: &str| {
+        let after = Time(crate::visibility::parse_datetime(after).unwrap());
+        shown(&due(&compile(&cron(text)).unwrap(), after, 3)).replace('\n', " ").trim_end().to_owned()
+    };
+    let shown = [
+        three("TZ=America/New_York 30 2 * * * # dst=once", "2027-03-13T00:00:00Z"),
+        three("TZ=America/New_York 30 1 * * * # report, dst=once.", "2027-11-06T00:00:00Z"),
+        three("TZ=America/New_York 30 1 * * * # nodst=once", "2027-11-06T00:00:00Z"),
+        three("TZ=America/Santiago 0 0 * * * # dst=once", "2027-09-04T00:00:00Z"),
+    ];
+    expect![[r#"
+        2027-03-13T07:30:00Z 2027-03-14T07:00:00Z 2027-03-15T06:30:00Z
+        2027-11-06T05:30:00Z 2027-11-07T05:30:00Z 2027-11-08T06:30:00Z
+        2027-11-06T05:30:00Z 2027-11-07T05:30:00Z 2027-11-07T06:30:00Z
+        2027-09-04T04:00:00Z 2027-09-05T04:00:00Z 2027-09-06T03:00:00Z"#]]
+    .assert_eq(&shown.join("\n"));
+}
+
+/// Whatever the time of day, and wherever the search is interrupted.
+#[test]
+fn a_year_has_each_daily_time_once_a_day() {
+    for zone in ["America/New_York", "America/Santiago", "Australia/Lord_Howe", "Antarctica/Troll"] {
+        for (hour, minute) in [(0, 0), (1, 0), (1, 45), (2, 0), (2, 15), (2, 59), (3, 0), (23, 30)] {
+            let spec = compile(&cron(&format!("TZ={zone} {minute} {hour} * * * 2027 # dst=once"))).unwrap();
+            let (mut days, mut after) = (Vec::new(), NOW);
+            let zone = jiff::tz::TimeZone::get(zone).unwrap();
+            while days.len() < 365 {
+                let times = spec.times(SEED, after, Time::NEVER, 1, &mut Steps::new(3));
+                assert!(!times.complete, "{zone:?} {hour}:{minute}");
+                let moment = |due: &Due| jiff::Timestamp::from_second(due.at.0 / SECOND).unwrap();
+                days.extend(times.due.iter().map(|due| zone.to_datetime(moment(due)).day_of_year()));
+                after = times.searched;
+            }
+            assert_eq!(days, (1..=365).collect::<Vec<_>>(), "{zone:?} {hour}:{minute}");
+        }
+    }
+}
+
+#[test]
 fn intervals_are_counted_from_the_epoch() {
     let spec = ScheduleSpec { interval: vec![every(3600, 120), every(86_400, 0)], ..ScheduleSpec::default() };
     expect![[r#"

@@ -42,6 +42,12 @@ impl Zone {
         let change = self.0.following(timestamp(second)).next()?.timestamp().as_second();
         (change > second).then_some(change)
     }
+
+    /// The latest such moment up to and including this one.
+    pub(super) fn last_change(&self, second: i64) -> Option<i64> {
+        let change = self.0.preceding(timestamp(second.saturating_add(1))).next()?.timestamp().as_second();
+        (change <= second).then_some(change)
+    }
 }
 
 fn timestamp(second: i64) -> Timestamp {

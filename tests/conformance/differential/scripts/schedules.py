@@ -576,6 +576,20 @@ def triggered_in_one_second(t):
     delete(t)
 
 
+def times_of_2030(t, cron):
+    if create(t, spec={"cron_string": [cron]}, state={"paused": True}) is not None:
+        year = {"start_time": {"seconds": 1_893_456_000}, "end_time": {"seconds": 1_924_992_000}}
+        times = t.quiet("ListScheduleMatchingTimes", schedule_id=t.id, **year).start_time
+        t.note(cron, [time.ToJsonString() for time in times])
+        delete(t)
+
+
+@script
+def once_across_a_change_of_clocks(t):
+    """The clocks skip 02:30 on this day. To the judge the comment is only a comment."""
+    times_of_2030(t, "CRON_TZ=America/New_York 30 2 10 3 * # dst=once")
+
+
 @script
 def memo_replaced(t):
     """An update with a memo replaces the memo, and an empty one clears it. The judge refuses both."""
