@@ -13,6 +13,7 @@ pub mod decide;
 mod error;
 pub mod fact;
 pub mod list;
+mod month_end;
 mod overlap;
 mod ranges;
 pub mod request;

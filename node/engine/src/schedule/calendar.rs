@@ -154,7 +154,7 @@ fn years(ranges: &[Range]) -> u128 {
 }
 
 /// The values of a range between two others.
-fn values(range: &Range, min: i32, max: i32) -> impl Iterator<Item = i32> {
+pub(super) fn values(range: &Range, min: i32, max: i32) -> impl Iterator<Item = i32> {
     let step = range.step.max(1);
     let (start, end) = (i64::from(range.start), range.end.max(range.start).min(max));
     let skipped = (i64::from(min) - start).max(0);
@@ -258,7 +258,7 @@ fn days_before(year: i32) -> i32 {
     365 * year + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400)
 }
 
-fn days_in_month(year: i32, month: i32) -> i32 {
+pub(super) fn days_in_month(year: i32, month: i32) -> i32 {
     let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     match month {
         2 if leap => 29,

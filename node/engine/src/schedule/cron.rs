@@ -11,6 +11,7 @@ use everlog_proto::api::schedule::v1::{Range, StructuredCalendarSpec};
 use super::{
     calendar::Calendar,
     cron_string,
+    month_end::MonthEnd,
     search::{Found, Named, Steps},
     spec::LATEST_SECOND,
     zone::Zone,
@@ -135,24 +136,25 @@ impl CronSchedule {
             let count = fields.len();
             return Err(CronError::Fields { count, fields: fields.into_iter().map(str::to_owned).collect() });
         };
-        let calendar = |day: Vec<Range>, weekday: Vec<Range>| {
-            Ok(Calendar::new(&StructuredCalendarSpec {
+        let calendars = |day: &str, weekday: &str| {
+            let mut month_end = MonthEnd::default();
+            let plain = StructuredCalendarSpec {
                 second: vec![Range { start: 0, end: 0, step: 1 }],
                 minute: ranges(minute, &MINUTES)?,
                 hour: ranges(hour, &HOURS)?,
-                day_of_month: day,
+                day_of_month: month_end.days(day, |text| ranges(text, &DAYS))?,
                 month: ranges(month, &MONTHS)?,
-                day_of_week: weekday,
+                day_of_week: month_end.weekdays(weekday, |text| ranges(text, &WEEKDAYS))?,
                 ..StructuredCalendarSpec::default()
-            }))
+            };
+            Ok::<_, CronError>(month_end.calendars(plain))
         };
-        let (days, weekdays) = (ranges(day, &DAYS)?, ranges(weekday, &WEEKDAYS)?);
         let calendars = if is_unrestricted(day) || is_unrestricted(weekday) {
-            vec![calendar(days, weekdays)?]
+            calendars(day, weekday)?
         } else {
-            vec![calendar(days, ranges("*", &WEEKDAYS)?)?, calendar(ranges("*", &DAYS)?, weekdays)?]
+            [calendars(day, "*")?, calendars("*", weekday)?].concat()
         };
-        let calendars = calendars.into_iter().flatten().collect();
+        let calendars = calendars.iter().filter_map(Calendar::new).collect();
         Ok(CronSchedule::Calendars(Named { zone, calendars, intervals: Vec::new() }))
     }
 
@@ -160,7 +162,7 @@ impl CronSchedule {
         let after = after.0.div_euclid(SECOND_NANOS);
         let second = match self {
             CronSchedule::Every { seconds } => Some(after + seconds),
-            // Two calendars at most, and named zones: short, whatever they say.
+            // A dozen calendars at most, and named zones: short, whatever they say.
             CronSchedule::Calendars(named) => {
                 match named.next(after + 1, LATEST_SECOND - 1, &[], &mut Steps::new(usize::MAX)) {
                     Found::At(second) => Some(second),
@@ -245,6 +247,18 @@ mod tests {
         assert_eq!(next("31 17 25 * MON"), Some(2 * 86_400));
         // A star with a step of one does not restrict; one with another step does.
         assert_eq!(next("31 17 */1 * TUE"), Some(86_400));
+    }
+
+    #[test]
+    fn days_are_counted_from_the_end_of_the_month() {
+        assert_eq!(next("31 17 L * *"), Some(7 * 86_400));
+        assert_eq!(next("31 17 L-2 * ?"), Some(5 * 86_400));
+        // Today is a Monday, and not the last.
+        assert_eq!(next("32 17 * * monL"), Some(7 * 86_400 + 60));
+        assert_eq!(next("31 17 L * 5L"), Some(4 * 86_400));
+        for bad in ["L * * * *", "0 0 L-31 * *", "0 0 L/2 * *", "0 0 * * L", "0 0 * * 7L", "0 0 * * 1-5L"] {
+            assert!(check(bad).is_err(), "{bad}");
+        }
     }
 
     #[test]

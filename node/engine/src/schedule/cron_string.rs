@@ -3,7 +3,7 @@
 
 use everlog_proto::api::schedule::v1::{CalendarSpec, IntervalSpec, StructuredCalendarSpec};
 
-use super::{SpecError, ranges};
+use super::{SpecError, month_end::MonthEnd, ranges};
 use crate::base::{
     go_duration,
     time::{Time, proto_duration},
@@ -12,7 +12,7 @@ use crate::base::{
 /// What a cron string means.
 #[derive(Debug)]
 pub(super) enum Cron {
-    Calendar { calendar: Box<StructuredCalendarSpec>, zone: String },
+    Calendars { calendars: Vec<StructuredCalendarSpec>, zone: String },
     Interval(IntervalSpec),
 }
 
@@ -41,21 +41,24 @@ pub(super) fn parse(text: &str) -> Result<Cron, SpecError> {
         year: year.to_owned(),
         comment: comment.trim().to_owned(),
     };
-    Ok(Cron::Calendar { calendar: Box::new(calendar(&spec)?), zone: zone.to_owned() })
+    Ok(Cron::Calendars { calendars: calendars(&spec)?, zone: zone.to_owned() })
 }
 
-/// A calendar that was given as text.
-pub(super) fn calendar(spec: &CalendarSpec) -> Result<StructuredCalendarSpec, SpecError> {
-    Ok(StructuredCalendarSpec {
+/// A calendar that was given as text. One with an `L` becomes several.
+pub(super) fn calendars(spec: &CalendarSpec) -> Result<Vec<StructuredCalendarSpec>, SpecError> {
+    let mut month_end = MonthEnd::default();
+    let plain = StructuredCalendarSpec {
         year: ranges::parse(ranges::YEAR, &spec.year)?,
         month: ranges::parse(ranges::MONTH, &spec.month)?,
-        day_of_month: ranges::parse(ranges::DAY_OF_MONTH, &spec.day_of_month)?,
-        day_of_week: ranges::parse(ranges::DAY_OF_WEEK, &spec.day_of_week)?,
+        day_of_month: month_end.days(&spec.day_of_month, |text| ranges::parse(ranges::DAY_OF_MONTH, text))?,
+        day_of_week: month_end
+            .weekdays(&spec.day_of_week, |text| ranges::parse(ranges::DAY_OF_WEEK, text))?,
         hour: ranges::parse(ranges::HOUR, &spec.hour)?,
         minute: ranges::parse(ranges::MINUTE, &spec.minute)?,
         second: ranges::parse(ranges::SECOND, &spec.second)?,
         comment: spec.comment.clone(),
-    })
+    };
+    Ok(month_end.calendars(plain))
 }
 
 fn split_zone(text: &str) -> Result<(&str, &str), SpecError> {

@@ -147,11 +147,11 @@ pub fn canonical(given: &ScheduleSpec) -> Result<ScheduleSpec, SpecError> {
     check_size(given)?;
     let mut spec = given.clone();
     for calendar in std::mem::take(&mut spec.calendar) {
-        spec.structured_calendar.push(cron_string::calendar(&calendar)?);
+        spec.structured_calendar.extend(cron_string::calendars(&calendar)?);
     }
     #[allow(deprecated, reason = "clients may still send the older form of exclusions")]
     for calendar in std::mem::take(&mut spec.exclude_calendar) {
-        spec.exclude_structured_calendar.push(cron_string::calendar(&calendar)?);
+        spec.exclude_structured_calendar.extend(cron_string::calendars(&calendar)?);
     }
     take_cron_strings(&mut spec)?;
     for calendar in &spec.structured_calendar {
@@ -176,8 +176,8 @@ fn take_cron_strings(spec: &mut ScheduleSpec) -> Result<(), SpecError> {
     let mut agreed: Option<String> = None;
     for text in std::mem::take(&mut spec.cron_string) {
         let zone = match cron_string::parse(&text)? {
-            Cron::Calendar { calendar, zone } => {
-                spec.structured_calendar.push(*calendar);
+            Cron::Calendars { calendars, zone } => {
+                spec.structured_calendar.extend(calendars);
                 zone
             }
             Cron::Interval(interval) => {

@@ -116,6 +116,39 @@ fn a_year_has_each_daily_time_once_a_day() {
     }
 }
 
+/// Against a calendar that is asked day by day, around a leap year and around 2100, which is none.
+#[test]
+fn days_are_counted_from_the_end_of_the_month() {
+    use jiff::civil::{Date, Weekday, date};
+    fn left(day: Date) -> i8 {
+        day.days_in_month() - day.day()
+    }
+    type IsNamed = fn(Date) -> bool;
+    let cases: [(&str, IsNamed); 6] = [
+        ("L * *", |day| left(day) == 0),
+        ("1,l-29,L-1 * *", |day| day.day() == 1 || [1, 29].contains(&left(day))),
+        ("L 2,4 * 2028,2100", |day| {
+            left(day) == 0 && [2, 4].contains(&day.month()) && [2028, 2100].contains(&day.year())
+        }),
+        ("* * 7L,mon", |day| {
+            day.weekday() == Weekday::Monday || day.weekday() == Weekday::Sunday && left(day) < 7
+        }),
+        ("20-25 * FRIL", |day| day.day() <= 25 && day.weekday() == Weekday::Friday && left(day) < 7),
+        ("L * tue", |day| left(day) == 0 && day.weekday() == Weekday::Tuesday),
+    ];
+    let time = |day: Date| Time(day.duration_since(date(1970, 1, 1)).as_secs() * SECOND);
+    for (days, is_named) in cases {
+        // As a client sends it back in an update.
+        let spec = compile(&canonical(&cron(&format!("0 0 {days}"))).unwrap()).unwrap();
+        for (from, to) in [(date(2027, 1, 1), date(2029, 12, 31)), (date(2099, 1, 1), date(2100, 12, 31))] {
+            let all = std::iter::successors(Some(from), |day| day.tomorrow().ok().filter(|day| *day <= to));
+            let expected: Vec<Time> = all.filter(|day| is_named(*day)).map(time).collect();
+            let found = spec.times(SEED, Time(time(from).0 - 1), time(to), 1000, &mut Steps::new(usize::MAX));
+            assert_eq!(found.due.iter().map(|due| due.at).collect::<Vec<_>>(), expected, "{days}");
+        }
+    }
+}
+
 #[test]
 fn intervals_are_counted_from_the_epoch() {
     let spec = ScheduleSpec { interval: vec![every(3600, 120), every(86_400, 0)], ..ScheduleSpec::default() };

@@ -591,6 +591,12 @@ def once_across_a_change_of_clocks(t):
 
 
 @script
+def last_day_of_the_month(t):
+    """The judge refuses `L`."""
+    times_of_2030(t, "0 0 L * *")
+
+
+@script
 def memo_replaced(t):
     """An update with a memo replaces the memo, and an empty one clears it. The judge refuses both."""
     create(t, memo={"fields": {"old": payload(1)}})
