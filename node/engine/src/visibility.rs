@@ -7,7 +7,8 @@
 //! sizes appear when the run closes.
 //!
 //! The filter language is the real server's, with its answers to what it refuses: they were taken down
-//! from a server 1.32 with an SQL store.
+//! from a server 1.32 with an SQL store. `LIKE`, `CONTAINS`, `ORDER BY`, `LIMIT`, groups by any keyword and
+//! times such as `now-1h` are ours.
 
 mod attributes;
 mod datetime;
@@ -16,7 +17,9 @@ mod filter;
 pub mod index;
 pub(crate) mod json;
 mod lexer;
+mod order;
 mod page;
+pub(crate) mod pattern;
 mod plan;
 mod row;
 mod search;
@@ -34,10 +37,10 @@ pub use self::{
     attributes::{ValueType, predefined_attributes, system_attributes},
     datetime::parse as parse_datetime,
     fields::OfOperation,
-    filter::{Filter, FilterError, GroupBy, Subject},
+    filter::{Filter, FilterError, Purpose, Subject},
     page::{Counts, Found, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX, PageToken, Part, merge},
     row::{Closed, Parent, Row},
-    search::{Rows, Search, Stored},
+    search::{Rows, Search, SearchError, Stored},
     syntax::check_batch,
 };
 pub(crate) use self::{fields::NAMESPACE_DIVISION, row::encode_payloads};
@@ -50,5 +53,7 @@ pub const QUERY_BYTES_MAX: usize = 64 << 10;
 pub const QUERY_DEPTH_MAX: usize = 32;
 /// Comparisons in one query.
 pub const QUERY_TERMS_MAX: usize = 64;
+/// Fields in one `ORDER BY`.
+pub const QUERY_ORDER_FIELDS_MAX: usize = 4;
 /// Values in one `IN (...)`.
 pub const QUERY_IN_VALUES_MAX: usize = 1_000;

@@ -175,7 +175,7 @@ pub trait Backend: Send + Sync + 'static {
         token: &[u8],
     ) -> Result<SchedulePage, CallError>;
 
-    async fn count_schedules(&self, namespace_id: &str, query: &str) -> Result<i64, CallError>;
+    async fn count_schedules(&self, namespace_id: &str, query: &str) -> Result<Counts, CallError>;
 
     /// One page of a namespace's activities that run on their own, over all shards, newest first.
     async fn list_activities(

@@ -497,8 +497,8 @@ impl Backend for Fake {
         Ok(SchedulePage::default())
     }
 
-    async fn count_schedules(&self, _namespace_id: &str, _query: &str) -> Result<i64, CallError> {
-        Ok(0)
+    async fn count_schedules(&self, _namespace_id: &str, _query: &str) -> Result<Counts, CallError> {
+        Ok(Counts::default())
     }
 
     fn hear_workers(&self, _namespace_id: &str, _heartbeats: &[WorkerHeartbeat]) {}

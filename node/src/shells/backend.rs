@@ -15,7 +15,7 @@ use everlog_engine::{
     },
     schedule::{self},
     subject::SubjectRequest,
-    visibility::{Counts, PageToken, Row},
+    visibility::{Counts, PageToken, Purpose, Row},
 };
 use everlog_proto::api::{
     common::v1::WorkerVersionCapabilities,
@@ -118,27 +118,24 @@ impl NodeBackend {
         page_size: usize,
         token: &[u8],
     ) -> Result<(Vec<Row>, Vec<u8>), CallError> {
-        let after = PageToken::decode(token)?.map(|token| token.after).unwrap_or_default();
-        let (namespace_id, query) = (namespace_id.to_owned(), query.to_owned());
-        let query = ListQuery { namespace_id, query, after, most: page_size, of };
-        let mut listed = list::of_cluster(&self.router, query).await?;
-        if listed.rows.len() >= page_size {
-            // A full page may be the last; the real server does not look either.
-            listed.read_to = listed.rows.last().map(|found| found.sort_key.clone());
+        let token = PageToken::decode(token)?.unwrap_or_else(|| PageToken::first(self.router.clock().time()));
+        let (after, now) = (token.after.clone(), Some(token.now));
+        let query =
+            ListQuery { after, purpose: Purpose::List, now, ..ListQuery::new(of, namespace_id, query) };
+        let filter = list::parse(&self.router, &query)?;
+        let most = token.rows_max(&filter, page_size);
+        if most == 0 {
+            return Ok(Default::default());
         }
-        let next = listed.read_to.map(|after| PageToken { after }.encode()).unwrap_or_default();
+        let listed = list::of_cluster(&self.router, ListQuery { most, ..query }).await?;
+        let next = token.next(&filter, page_size, &listed).map(|next| next.encode()).unwrap_or_default();
         let rows: Result<Vec<Row>, _> = listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
         Ok((rows.map_err(|error| Reject::Internal(error.to_string()))?, next))
     }
 
     async fn counted(&self, of: Listed, namespace_id: &str, query: &str) -> Result<Counts, CallError> {
-        let query = ListQuery {
-            namespace_id: namespace_id.to_owned(),
-            query: query.to_owned(),
-            after: Vec::new(),
-            most: usize::MAX,
-            of,
-        };
+        let now = Some(self.router.clock().time());
+        let query = ListQuery { purpose: Purpose::Count, now, ..ListQuery::new(of, namespace_id, query) };
         Ok(list::count_of_cluster(&self.router, query).await?)
     }
 }
@@ -385,15 +382,8 @@ impl Backend for NodeBackend {
         Ok(SchedulePage { schedules: rows.iter().map(schedule::list::entry).collect(), next_page_token })
     }
 
-    async fn count_schedules(&self, namespace_id: &str, query: &str) -> Result<i64, CallError> {
-        let query = ListQuery {
-            namespace_id: namespace_id.to_owned(),
-            query: query.to_owned(),
-            after: Vec::new(),
-            most: usize::MAX,
-            of: Listed::Schedules,
-        };
-        Ok(list::count_of_cluster(&self.router, query).await?.total)
+    async fn count_schedules(&self, namespace_id: &str, query: &str) -> Result<Counts, CallError> {
+        self.counted(Listed::Schedules, namespace_id, query).await
     }
 
     async fn list_activities(

@@ -180,14 +180,10 @@ async fn operate(router: &Router, batch: &Batch, page: &Page, met: &mut HashSet<
     Progress::Done { completed, failed }
 }
 
+/// A query with `LIMIT` or `ORDER BY` is refused, and fails the batch before it has touched anything.
 fn query(batch: &Batch, after: Vec<u8>, most: usize) -> ListQuery {
-    ListQuery {
-        namespace_id: batch.namespace_id.clone(),
-        query: batch.request.visibility_query.clone(),
-        after,
-        most,
-        of: Listed::Workflows,
-    }
+    let all = ListQuery::new(Listed::Workflows, &batch.namespace_id, &batch.request.visibility_query);
+    ListQuery { after, most, now: Some(batch.start_time), ..all }
 }
 
 async fn count(router: &Router, batch: &Batch) -> Result<i64, Reject> {
@@ -291,16 +287,10 @@ fn deleted(cluster: &Cluster, now: Time) -> Vec<String> {
 
 /// Deletes what a namespace has. Whether nothing is left.
 async fn empty(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
-    let every = |of| ListQuery {
-        namespace_id: namespace_id.to_owned(),
-        query: match of {
-            // Else those with a division would be left out, and stay for ever.
-            Listed::Workflows => ALL_DIVISIONS.to_owned(),
-            Listed::Schedules | Listed::Activities | Listed::Operations => String::new(),
-        },
-        after: Vec::new(),
-        most: PAGE_TARGETS_MAX,
-        of,
+    let every = |of| {
+        // Else workflows with a division would be left out, and stay for ever.
+        let query = if of == Listed::Workflows { ALL_DIVISIONS } else { "" };
+        ListQuery { most: PAGE_TARGETS_MAX, ..ListQuery::new(of, namespace_id, query) }
     };
     let schedules = list::of_cluster(router, every(Listed::Schedules)).await?;
     for row in schedules.rows.iter().filter_map(|row| Row::decode(&row.row).ok()) {

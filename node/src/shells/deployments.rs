@@ -303,16 +303,11 @@ fn due(router: &Router, times: DrainageTimes) -> Vec<(DeploymentKey, String)> {
 /// Whether any workflow that runs is pinned to a version.
 async fn count_pinned(router: &Router, namespace_id: &str, version: &WorkerVersion) -> Result<bool, Reject> {
     let name = version.colon().replace('\'', "''");
-    let query = ListQuery {
-        namespace_id: namespace_id.to_owned(),
-        query: format!(
-            "TemporalWorkerDeploymentVersion = '{name}' AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
-             ExecutionStatus = 'Running'"
-        ),
-        after: Vec::new(),
-        most: 1,
-        of: Listed::Workflows,
-    };
+    let query = format!(
+        "TemporalWorkerDeploymentVersion = '{name}' AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
+         ExecutionStatus = 'Running'"
+    );
+    let query = ListQuery::new(Listed::Workflows, namespace_id, &query);
     Ok(list::count_of_cluster(router, query).await?.total > 0)
 }
 

@@ -11,13 +11,13 @@ use std::{
 };
 
 use everlog_engine::{
-    base::{codec::CodecError, key::SLOTS_PER_BLOCK, reject::Reject},
+    base::{key::SLOTS_PER_BLOCK, reject::Reject, time::Time},
     runs::{
         list,
         standalone::{self, Kind as StandaloneKind},
     },
     schedule,
-    visibility::{Counts, Filter, Part, Rows, Search, Stored, Subject, merge},
+    visibility::{Counts, Filter, Part, Purpose, Rows, Search, SearchError, Stored, Subject, merge},
 };
 use everlog_raft_store::Tables;
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,24 @@ pub struct ListQuery {
     pub after: Vec<u8>,
     pub most: usize,
     pub of: Listed,
+    pub purpose: Purpose,
+    /// Relative times count from this moment, on every shard and page.
+    pub now: Option<Time>,
+}
+
+impl ListQuery {
+    /// All rows that match, from the beginning.
+    pub fn new(of: Listed, namespace_id: &str, query: &str) -> ListQuery {
+        ListQuery {
+            namespace_id: namespace_id.to_owned(),
+            query: query.to_owned(),
+            after: Vec::new(),
+            most: usize::MAX,
+            of,
+            purpose: Purpose::Match,
+            now: None,
+        }
+    }
 }
 
 /// What a list is of.
@@ -106,14 +124,7 @@ pub async fn count_of_shard(
 
 /// The open workflows of a namespace in the shards that this node takes itself to lead. It reads tallies, and blocks.
 pub fn open_here(router: &Router, namespace_id: &str) -> Option<i64> {
-    let query = "ExecutionStatus = 'Running'".to_owned();
-    let query = ListQuery {
-        namespace_id: namespace_id.to_owned(),
-        query,
-        after: Vec::new(),
-        most: 1,
-        of: Listed::Workflows,
-    };
+    let query = ListQuery::new(Listed::Workflows, namespace_id, "ExecutionStatus = 'Running'");
     let slots =
         router.shards().filter(|shard| router.leads(*shard)).flat_map(|shard| router.register().slots(shard));
     let blocks: Vec<u16> = slots.copied().step_by(usize::from(SLOTS_PER_BLOCK)).collect();
@@ -150,7 +161,7 @@ async fn in_shard<T: Send + 'static>(
     router: &Router,
     shard: u16,
     query: &ListQuery,
-    read: impl FnOnce(Search<'_>, &Counted<'_>) -> Result<T, CodecError> + Send + 'static,
+    read: impl FnOnce(Search<'_>, &Counted<'_>) -> Result<T, SearchError> + Send + 'static,
 ) -> Result<T, Reject> {
     let group = router.groups().get(u64::from(shard)).map_err(|_| no_leader())?;
     group.read_index().await.map_err(|_| no_leader())?;
@@ -177,7 +188,7 @@ async fn in_shard<T: Send + 'static>(
         // The shard has left this node meanwhile.
         return Err(no_leader());
     }
-    read.map_err(|error| Reject::Internal(format!("a row of a list is unreadable: {error}")))
+    Ok(read?)
 }
 
 /// The first rows of all shards, in list order: as many as are wanted, unless there are no more of them or
@@ -209,7 +220,7 @@ pub async fn count_of_cluster(router: &Router, query: ListQuery) -> Result<Count
             let mut counts = Counts::default();
             loop {
                 let (part, read_to) = patiently(|| ask_count(router, shard, &query)).await?;
-                counts.merge(&part);
+                counts.merge(&part)?;
                 match read_to {
                     Some(read_to) => query.after = read_to,
                     None => return Ok::<_, Reject>(counts),
@@ -219,7 +230,7 @@ pub async fn count_of_cluster(router: &Router, query: ListQuery) -> Result<Count
     });
     let mut counts = Counts::default();
     for part in futures::future::try_join_all(counted).await? {
-        counts.merge(&part);
+        counts.merge(&part)?;
     }
     Ok(counts)
 }
@@ -265,12 +276,14 @@ pub fn parse(router: &Router, query: &ListQuery) -> Result<Filter, Reject> {
         .namespace_by_id(&query.namespace_id)
         .map(|namespace| namespace.custom_attributes())
         .unwrap_or_default();
-    match query.of {
-        Listed::Workflows => Ok(Filter::parse(&query.query, &attributes)?),
-        Listed::Schedules => Filter::parse_for_schedules(&query.query, &attributes),
-        Listed::Activities => Ok(Filter::parse_of(Subject::Activities, &query.query, &attributes)?),
-        Listed::Operations => Ok(Filter::parse_of(Subject::Operations, &query.query, &attributes)?),
-    }
+    let ListQuery { purpose, now, .. } = *query;
+    let subject = match query.of {
+        Listed::Workflows => Subject::Workflows,
+        Listed::Schedules => return Filter::parse_for_schedules(purpose, &query.query, &attributes, now),
+        Listed::Activities => Subject::Activities,
+        Listed::Operations => Subject::Operations,
+    };
+    Ok(Filter::parse_for(purpose, subject, &query.query, &attributes, now)?)
 }
 
 fn no_leader() -> Reject {

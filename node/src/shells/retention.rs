@@ -67,13 +67,8 @@ async fn sweep(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
             return Ok(true);
         };
         let query = format!("CloseTime < '{}' AND ({ALL_DIVISIONS})", (Time(0) + limit).proto());
-        let query = ListQuery {
-            namespace_id: namespace_id.to_owned(),
-            query,
-            after,
-            most: PAGE_RUNS,
-            of: Listed::Workflows,
-        };
+        let query =
+            ListQuery { after, most: PAGE_RUNS, ..ListQuery::new(Listed::Workflows, namespace_id, &query) };
         let page = list::of_cluster(router, query).await?;
         delete_runs(router, namespace_id, &page).await?;
         let Some(next) = page.rows.last().map(|row| row.sort_key.clone()).or(page.read_to) else {

@@ -1,6 +1,6 @@
 //! How many rows a page reads: hardly more among a million runs than among a few thousand.
 
-use std::{cell::Cell, fmt::Write};
+use std::{cell::Cell, collections::BTreeMap, fmt::Write};
 
 use everlog_proto::{api::common::v1::Payload, encode_ordered};
 use expect_test::{Expect, expect};
@@ -149,6 +149,41 @@ fn a_page_reads_few_rows_among_thousands() {
           125 read for   20000 of: the count of GROUP BY ExecutionStatus
           125 read for     200 of: the count of WorkflowType = 'Refund' AND ExecutionStatus != 'Running'
     "#]],
+    );
+}
+
+/// A run starts each hour, and closes at once but for one, which closes last.
+#[test]
+fn a_sorted_page_reads_few_rows_or_is_refused() {
+    const HOUR: i64 = 3_600_000_000_000;
+    let mut tables = MemoryTables::default();
+    for number in 0..500 {
+        let row = Row {
+            namespace_id: NAMESPACE.to_owned(),
+            run_id: number.to_string(),
+            workflow_type: if number % 100 == 7 { "Refund" } else { "Order" }.to_owned(),
+            status: 2,
+            start_time: number * HOUR,
+            close_time: Some(if number == 3 { 600 } else { number } * HOUR),
+            ..Row::default()
+        };
+        index::replace(&mut tables, 0, None, Some(&row)).unwrap();
+    }
+    let first = |query: &str| {
+        let filter =
+            Filter::parse_for(Purpose::List, Subject::Workflows, query, &BTreeMap::new(), None).unwrap();
+        let run_id = |found: &Found| Row::decode(&found.row).unwrap().run_id;
+        match (Search { reads_max: 10, ..search(&filter, &[0]) }).list(&tables, 3) {
+            Ok(part) => part.rows.iter().map(run_id).collect::<Vec<_>>().join(" "),
+            Err(error) => error.to_string(),
+        }
+    };
+    assert_eq!(first("ORDER BY CloseTime DESC"), "3 499 498");
+    assert_eq!(first("ORDER BY StartTime DESC"), "499 498 497");
+    assert_eq!(first("WorkflowType = 'Refund' ORDER BY StartTime"), "7 107 207");
+    assert_eq!(
+        first("ORDER BY StartTime"),
+        "'ORDER BY' would read more than 10 rows of a shard: narrow the query"
     );
 }
 

@@ -2,6 +2,8 @@
 
 use jiff::civil::Date;
 
+use crate::base::{go_duration, time::Time};
+
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 
@@ -31,6 +33,17 @@ pub fn parse(text: &str) -> Option<i64> {
     let seconds = date.duration_since(EPOCH).as_secs() + hour * 3600 + minute * 60 + second - offset;
     let total = i128::from(seconds) * NANOS_PER_SECOND + i128::from(nanos);
     Some(total.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64)
+}
+
+/// `now`, `now-1h` or `now + 2d12h` in nanoseconds since the epoch.
+pub(super) fn parse_relative(text: &str, now: Time) -> Option<i64> {
+    let shift = text.get(3..).filter(|_| text[..3].eq_ignore_ascii_case("now"))?.trim();
+    let nanos = match shift.split_at_checked(1) {
+        Some((sign @ ("+" | "-"), duration)) => go_duration::parse(&format!("{sign}{}", duration.trim()))?,
+        _ if shift.is_empty() => 0,
+        _ => return None,
+    };
+    Some(now.0.saturating_add(nanos))
 }
 
 fn number(rest: &mut &[u8], digits: usize) -> Option<i64> {
@@ -73,6 +86,16 @@ fn offset(rest: &mut &[u8]) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn relative_times_are_read() {
+        let at = |text| parse_relative(text, Time(100));
+        assert_eq!(["now", "NOW-1ns", "now + 1us2ns"].map(at), [Some(100), Some(99), Some(1102)]);
+        for text in ["", "no", "noü", "nowü", "now1h", "now-", "now--1h", "now-1", "now-1y", "now-999999d"]
+        {
+            assert_eq!(at(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn datetimes_are_read() {

@@ -135,7 +135,7 @@ impl Field {
 }
 
 /// How users write the status of what runs on its own. Those of operations have the numbers of activities'.
-pub(super) fn standalone_status_name(status: i32) -> &'static str {
+fn standalone_status_name(status: i32) -> &'static str {
     match ActivityExecutionStatus::try_from(status).unwrap_or_default() {
         ActivityExecutionStatus::Unspecified => "Unspecified",
         ActivityExecutionStatus::Running => "Running",

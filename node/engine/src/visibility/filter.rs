@@ -7,16 +7,20 @@
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
+use serde::{Deserialize, Serialize};
 
 use super::{
-    datetime,
+    QUERY_ORDER_FIELDS_MAX, datetime,
     fields::Field,
+    order::Order,
+    pattern::{PATTERN_CHARS_MAX, Pattern},
+    plan,
     row::Row,
     syntax::{self, Expr},
     value::{Value, text_contains},
 };
 use crate::{
-    base::{go_duration, reject::Reject},
+    base::{go_duration, reject::Reject, time::Time},
     visibility::ValueType,
 };
 
@@ -26,14 +30,21 @@ pub struct Filter {
     pub(super) condition: Option<Condition>,
     /// Runs with a namespace division are left out unless the query mentions it.
     pub(super) all_divisions: bool,
-    group_by: Option<GroupBy>,
+    pub(super) group_by: Option<Field>,
+    /// Empty for the list's own order.
+    pub(super) order_by: Vec<Order>,
+    pub(super) limit: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupBy {
-    ExecutionStatus,
-    StatusName,
-    NamespaceDivision,
+/// Why a query is read. Clauses that its reader would not heed are refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// To act on all rows that match.
+    Match,
+    /// To show rows: it may have `ORDER BY` and `LIMIT`.
+    List,
+    /// To count rows: it may have `GROUP BY` any keyword.
+    Count,
 }
 
 /// What the rows of a list are of.
@@ -85,6 +96,8 @@ pub(super) enum Condition {
     In { field: Field, not: bool, values: Vec<Value> },
     Between { field: Field, not: bool, from: Value, to: Value },
     StartsWith { field: Field, not: bool, prefix: String },
+    Like { field: Field, not: bool, pattern: Pattern },
+    Contains { field: Field, not: bool, part: String },
     IsNull { field: Field, not: bool },
     ListHas { field: Field, not: bool, values: Vec<String> },
     TextHas { field: Field, not: bool, words: String },
@@ -101,7 +114,8 @@ pub(super) enum Comparison {
 }
 
 impl Filter {
-    /// Reads a query. `custom` are the namespace's own search attributes.
+    /// Reads a query for [`Purpose::Match`], without relative times.
+    /// `custom` are the namespace's own search attributes.
     pub fn parse(query: &str, custom: &BTreeMap<String, ValueType>) -> Result<Filter, FilterError> {
         Filter::parse_of(Subject::Workflows, query, custom)
     }
@@ -112,25 +126,43 @@ impl Filter {
         query: &str,
         custom: &BTreeMap<String, ValueType>,
     ) -> Result<Filter, FilterError> {
+        Filter::parse_for(Purpose::Match, subject, query, custom, None)
+    }
+
+    /// The same for any purpose. Relative times count from `now`, and are refused without it.
+    pub fn parse_for(
+        purpose: Purpose,
+        subject: Subject,
+        query: &str,
+        custom: &BTreeMap<String, ValueType>,
+        now: Option<Time>,
+    ) -> Result<Filter, FilterError> {
         let statement = syntax::parse(query)?;
-        if statement.has_limit {
-            return Err(FilterError::unsupported("'LIMIT' clause".to_owned()));
-        }
+        let limit = statement.limit.as_deref().map(|limit| limit_of(limit, purpose)).transpose()?;
         let all_divisions = subject != Subject::Workflows;
-        let mut reader = Reader { subject, custom, all_divisions, fields: Vec::new() };
+        let mut reader = Reader { purpose, subject, custom, now, all_divisions, fields: Vec::new() };
         let condition = statement.condition.as_ref().map(|expr| reader.condition(expr)).transpose()?;
         let group_by = reader.group_by(&statement.group_by)?;
-        reader.order_by(&statement.order_by)?;
-        Ok(Filter { condition, all_divisions: reader.all_divisions, group_by })
+        let order_by = reader.order_by(&statement.order_by)?;
+        let mut filter = Filter { condition, all_divisions: reader.all_divisions, group_by, order_by, limit };
+        if plan::is_list_order(&filter) {
+            filter.order_by.clear();
+        }
+        Ok(filter)
     }
 
     /// Reads a query about schedules, which may only speak of what schedules have.
-    pub fn parse_for_schedules(query: &str, custom: &BTreeMap<String, ValueType>) -> Result<Filter, Reject> {
+    pub fn parse_for_schedules(
+        purpose: Purpose,
+        query: &str,
+        custom: &BTreeMap<String, ValueType>,
+        now: Option<Time>,
+    ) -> Result<Filter, Reject> {
         let statement = syntax::parse(query)?;
         let subject = Subject::Workflows;
-        let mut reader = Reader { subject, custom, all_divisions: false, fields: Vec::new() };
+        let mut reader = Reader { purpose, subject, custom, now, all_divisions: false, fields: Vec::new() };
         statement.condition.as_ref().map(|expr| reader.condition(expr)).transpose()?;
-        for expr in statement.group_by.iter().chain(&statement.order_by) {
+        for expr in statement.group_by.iter().chain(statement.order_by.iter().map(|(expr, _)| expr)) {
             reader.field(expr)?;
         }
         match reader.fields.iter().find(|field| !field.is_of_schedules(custom)) {
@@ -138,7 +170,7 @@ impl Filter {
                 "invalid query filter for schedules: cannot filter on {:?}",
                 field.alias
             ))),
-            None => Ok(Filter::parse(query, custom)?),
+            None => Ok(Filter::parse_for(purpose, subject, query, custom, now)?),
         }
     }
 
@@ -147,8 +179,9 @@ impl Filter {
             && self.condition.as_ref().is_none_or(|condition| condition.holds(row) == Some(true))
     }
 
-    pub fn group_by(&self) -> Option<GroupBy> {
-        self.group_by
+    /// The name behind `GROUP BY`.
+    pub fn group_by(&self) -> Option<&str> {
+        self.group_by.as_ref().map(|field| field.alias.as_str())
     }
 }
 
@@ -181,6 +214,12 @@ impl Condition {
                 Value::Text(text) => Some(text.starts_with(prefix.as_str()) != *not),
                 _ => None,
             },
+            Condition::Like { field, not, pattern } => {
+                Some(any_text(field, row, |text| pattern.matches(text))? != *not)
+            }
+            Condition::Contains { field, not, part } => {
+                Some(any_text(field, row, |text| text.contains(part.as_str()))? != *not)
+            }
             Condition::IsNull { field, not } => Some(field.value(row).is_none() != *not),
             Condition::ListHas { field, not, values } => {
                 let has = match field.value(row) {
@@ -197,6 +236,15 @@ impl Condition {
                 Some(has != *not)
             }
         }
+    }
+}
+
+/// Whether a field's text passes a test, or one in its list does.
+fn any_text(field: &Field, row: &Row, passes: impl Fn(&str) -> bool) -> Option<bool> {
+    match field.value(row) {
+        Some(Value::Text(text)) => Some(passes(&text)),
+        Some(Value::List(list)) => Some(list.iter().any(|text| passes(text))),
+        _ => (field.value_type != ValueType::Keyword).then_some(false),
     }
 }
 
@@ -227,8 +275,10 @@ impl Comparison {
 
 /// Turns syntax into conditions.
 struct Reader<'a> {
+    purpose: Purpose,
     subject: Subject,
     custom: &'a BTreeMap<String, ValueType>,
+    now: Option<Time>,
     all_divisions: bool,
     /// What the query mentions.
     fields: Vec<Field>,
@@ -268,13 +318,15 @@ impl Reader<'_> {
         let field = self.field(left)?;
         let values = match right {
             Expr::Tuple(values) => {
-                values.iter().map(|value| value_of(&field, value)).collect::<Result<Vec<_>, _>>()?
+                values.iter().map(|value| self.value(&field, value)).collect::<Result<Vec<_>, _>>()?
             }
-            value => vec![value_of(&field, value)?],
+            value => vec![self.value(&field, value)?],
         };
         let is_in = matches!(operator, "IN" | "NOT IN");
         let not = operator.starts_with("NOT ") || operator == "!=";
+        let (is_like, is_contains) = (operator.ends_with("LIKE"), operator.ends_with("CONTAINS"));
         let supported = match field.value_type {
+            ValueType::Keyword | ValueType::KeywordList | ValueType::Text if is_like || is_contains => true,
             ValueType::KeywordList => is_in || matches!(operator, "=" | "!="),
             ValueType::Text => matches!(operator, "=" | "!="),
             ValueType::Keyword => {
@@ -291,9 +343,15 @@ impl Reader<'_> {
         if !is_in && matches!(right, Expr::Tuple(_)) {
             return Err(FilterError::invalid(format!("unexpected value type {}", right.type_name())));
         }
-        Ok(match field.value_type {
-            ValueType::KeywordList => Condition::ListHas { field, not, values: texts(values) },
-            ValueType::Text => Condition::TextHas { field, not, words: texts(values).join(" ") },
+        Ok(match (field.value_type, values.first()) {
+            (_, Some(Value::Text(text))) if is_like => {
+                Condition::Like { field, not, pattern: pattern_of(text)? }
+            }
+            (ValueType::KeywordList, _) => Condition::ListHas { field, not, values: texts(values) },
+            (_, Some(Value::Text(part))) if is_contains => {
+                Condition::Contains { field, not, part: part.clone() }
+            }
+            (ValueType::Text, _) => Condition::TextHas { field, not, words: texts(values).join(" ") },
             _ if is_in => Condition::In { field, not, values },
             _ => Condition::single(field, operator, not, values.into_iter().next()),
         })
@@ -307,11 +365,20 @@ impl Reader<'_> {
                 field.alias, field.value_type
             )));
         }
-        let (from, to) = (value_of(&field, from)?, value_of(&field, to)?);
+        let (from, to) = (self.value(&field, from)?, self.value(&field, to)?);
         Ok(Condition::Between { field, not, from, to })
     }
 
-    fn group_by(&mut self, exprs: &[Expr]) -> Result<Option<GroupBy>, FilterError> {
+    fn value(&self, field: &Field, expr: &Expr) -> Result<Value, FilterError> {
+        if let (ValueType::Datetime, Expr::Text(text), Some(now)) = (field.value_type, expr, self.now)
+            && let Some(nanos) = datetime::parse_relative(text, now)
+        {
+            return Ok(Value::Int(nanos));
+        }
+        value_of(field, expr)
+    }
+
+    fn group_by(&mut self, exprs: &[Expr]) -> Result<Option<Field>, FilterError> {
         let expr = match exprs {
             [] => return Ok(None),
             [expr] => expr,
@@ -322,12 +389,11 @@ impl Reader<'_> {
             }
         };
         let field = self.field(expr)?;
-        if field.is_system("ExecutionStatus") {
-            Ok(Some(GroupBy::ExecutionStatus))
-        } else if field.is_status_name() {
-            Ok(Some(GroupBy::StatusName))
-        } else if field.is_namespace_division() {
-            Ok(Some(GroupBy::NamespaceDivision))
+        // The real server takes these for any purpose.
+        let is_usual =
+            field.is_system("ExecutionStatus") || field.is_status_name() || field.is_namespace_division();
+        if is_usual || self.purpose == Purpose::Count && field.value_type == ValueType::Keyword {
+            Ok(Some(field))
         } else {
             Err(FilterError::unsupported(format!(
                 "'GROUP BY' clause is not supported for search attribute {}",
@@ -336,32 +402,42 @@ impl Reader<'_> {
         }
     }
 
-    /// Lists have one order.
-    fn order_by(&mut self, exprs: &[Expr]) -> Result<(), FilterError> {
-        for expr in exprs {
+    fn order_by(&mut self, exprs: &[(Expr, bool)]) -> Result<Vec<Order>, FilterError> {
+        let mut order = Vec::new();
+        for (expr, descending) in exprs {
             let field = self.field(expr)?;
-            if field.value_type == ValueType::Text {
-                return Err(FilterError::unsupported(
-                    "unable to sort by search attribute type Text".to_owned(),
-                ));
+            if matches!(field.value_type, ValueType::Text | ValueType::KeywordList) {
+                let value_type = field.value_type;
+                return Err(FilterError::unsupported(format!(
+                    "unable to sort by search attribute type {value_type}"
+                )));
             }
+            order.push(Order { field, descending: *descending });
         }
-        match exprs {
-            [] => Ok(()),
-            _ => Err(FilterError::unsupported("'ORDER BY' clause".to_owned())),
+        if self.purpose != Purpose::List && !order.is_empty() {
+            return Err(FilterError::unsupported("'ORDER BY' clause".to_owned()));
         }
+        if order.len() > QUERY_ORDER_FIELDS_MAX {
+            return Err(FilterError::invalid(format!(
+                "'ORDER BY' has more than {QUERY_ORDER_FIELDS_MAX} fields"
+            )));
+        }
+        Ok(order)
     }
 
     fn field(&mut self, expr: &Expr) -> Result<Field, FilterError> {
         let Expr::Column(name) = expr else {
             return Err(FilterError::invalid(format!("must be a column name but was {}", expr.type_name())));
         };
-        let field = match self.subject {
-            Subject::Workflows => Field::resolve(name, self.custom),
-            Subject::Activities => Field::resolve_of_activity(name, self.custom),
-            Subject::Operations => Field::resolve_of_operation(name, self.custom),
+        let resolve = match self.subject {
+            Subject::Workflows => Field::resolve,
+            Subject::Activities => Field::resolve_of_activity,
+            Subject::Operations => Field::resolve_of_operation,
         };
-        let field = field.ok_or_else(|| FilterError(format!("invalid search attribute: {name}")))?;
+        // The real server reads this word in lower case only.
+        let folded = if name.eq_ignore_ascii_case("status") { "status" } else { name.as_str() };
+        let field = resolve(name, self.custom).or_else(|| resolve(folded, self.custom));
+        let field = field.ok_or_else(|| FilterError(format!("invalid search attribute: {folded}")))?;
         self.all_divisions |= field.is_namespace_division();
         self.fields.push(field.clone());
         Ok(field)
@@ -377,6 +453,20 @@ impl Condition {
             (_, value) => Condition::In { field, not, values: value.into_iter().collect() },
         }
     }
+}
+
+fn pattern_of(text: &str) -> Result<Pattern, FilterError> {
+    let too_long =
+        || FilterError::invalid(format!("LIKE pattern has more than {PATTERN_CHARS_MAX} characters"));
+    Pattern::new(text).ok_or_else(too_long)
+}
+
+fn limit_of(exprs: &[Expr], purpose: Purpose) -> Result<u64, FilterError> {
+    if purpose != Purpose::List {
+        return Err(FilterError::unsupported("'LIMIT' clause".to_owned()));
+    }
+    let rows = if let [Expr::Number(rows)] = exprs { rows.parse().ok() } else { None };
+    rows.ok_or_else(|| FilterError::invalid("'LIMIT' takes one whole number that is not negative".to_owned()))
 }
 
 fn texts(values: Vec<Value>) -> Vec<String> {

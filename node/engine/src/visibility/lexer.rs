@@ -66,11 +66,12 @@ const SYMBOLS: [&str; 25] = [
 
 /// All tokens, the last of which is [`Token::End`].
 pub(super) fn tokens(query: &str, before: usize) -> Result<Vec<Located>, FilterError> {
-    let mut lexer = Lexer { query, at: 0 };
+    let mut lexer = Lexer { query, at: 0, is_pattern: false };
     let mut tokens = Vec::new();
     loop {
         let next = lexer.next(before)?;
         let is_end = next.token == Token::End;
+        lexer.is_pattern = next.token.is_keyword("like");
         tokens.push(next);
         if is_end {
             return Ok(tokens);
@@ -81,6 +82,8 @@ pub(super) fn tokens(query: &str, before: usize) -> Result<Vec<Located>, FilterE
 struct Lexer<'a> {
     query: &'a str,
     at: usize,
+    /// Behind `LIKE`, where `\%` and `\_` keep their backslash.
+    is_pattern: bool,
 }
 
 impl<'a> Lexer<'a> {
@@ -126,6 +129,7 @@ impl<'a> Lexer<'a> {
             }
             match c {
                 '\\' => match chars.next() {
+                    Some((_, wild @ ('%' | '_'))) if self.is_pattern => text.extend([c, wild]),
                     Some((_, escaped)) => text.push(unescaped(escaped)),
                     None => break,
                 },

@@ -14,17 +14,21 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    fields::{NAMESPACE_DIVISION, standalone_status_name},
-    filter::{Filter, GroupBy, status_name},
-    json,
+    filter::{Filter, status_name},
     row::Row,
+    search::SearchError,
+    value::Value,
 };
-use crate::base::{codec, payload::keyword, reject::Reject};
+use crate::base::{codec, payload::keyword, reject::Reject, time::Time};
 
 /// `frontend.visibilityMaxPageSize`
 pub const PAGE_ROWS_MAX: usize = 1_000;
 /// What a client gets that does not say how much it wants.
 pub const PAGE_ROWS_DEFAULT: usize = 1_000;
+
+/// Groups of one count, and the bytes of their names.
+pub(super) const GROUPS_MAX: usize = 10_000;
+pub(super) const GROUPS_BYTES_MAX: usize = 2 << 20;
 
 const TOKEN_KIND: u8 = b'N';
 const TOKEN_VERSION: u8 = 1;
@@ -53,7 +57,7 @@ pub(super) fn is_closed(status: i32) -> bool {
 }
 
 /// Later moments get smaller numbers.
-fn latest_first(nanos: i64) -> u64 {
+pub(super) fn latest_first(nanos: i64) -> u64 {
     !((nanos as u64) ^ (1 << 63))
 }
 
@@ -113,14 +117,38 @@ pub struct Part {
     pub read_to: Option<Vec<u8>>,
 }
 
-/// The sort key after which a list goes on. Opaque to clients.
+/// Where a list goes on. Opaque to clients.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PageToken {
+    /// The sort key after which the next page begins.
     #[serde(with = "serde_bytes")]
     pub after: Vec<u8>,
+    /// When the first page was asked for: relative times count from it on all pages.
+    pub now: Time,
+    /// Rows on the pages before, for `LIMIT`.
+    pub listed: u64,
 }
 
 impl PageToken {
+    pub fn first(now: Time) -> PageToken {
+        PageToken { after: Vec::new(), now, listed: 0 }
+    }
+
+    /// How many rows the page may have, if its size and the query's limit both count.
+    pub fn rows_max(&self, filter: &Filter, size: usize) -> usize {
+        filter.limit.map_or(size, |limit| limit.saturating_sub(self.listed).min(size as u64) as usize)
+    }
+
+    /// The token behind a page of that size; none if the list ends with it.
+    pub fn next(&self, filter: &Filter, size: usize, page: &Part) -> Option<PageToken> {
+        // A full page may be the last; the real server does not look either.
+        let full = page.rows.last().filter(|_| page.rows.len() >= size).map(|found| &found.sort_key);
+        let after = full.or(page.read_to.as_ref())?.clone();
+        let next =
+            PageToken { after, now: self.now, listed: self.listed.saturating_add(page.rows.len() as u64) };
+        (next.rows_max(filter, size) > 0).then_some(next)
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(TOKEN_KIND, TOKEN_VERSION, self)
     }
@@ -157,6 +185,7 @@ pub struct Counts {
     pub total: i64,
     /// By the number of a workflow's status, zero for other groups, and then by name: the real server's order.
     pub groups: BTreeMap<(i32, String), i64>,
+    name_bytes: usize,
 }
 
 impl Counts {
@@ -165,35 +194,43 @@ impl Counts {
         if !filter.matches(row) {
             return;
         }
-        let group = match filter.group_by() {
-            None | Some(GroupBy::ExecutionStatus) => return self.add_runs(filter, row.status, 1),
-            Some(GroupBy::StatusName) => standalone_status_name(row.status).to_owned(),
-            Some(GroupBy::NamespaceDivision) => {
-                let division = row.search_attribute(NAMESPACE_DIVISION);
-                match division.and_then(|payload| json::parse(&payload.data)) {
-                    Some(json::Json::Text(division)) => division,
-                    _ => String::new(),
-                }
-            }
-        };
-        self.total += 1;
-        *self.groups.entry((0, group)).or_default() += 1;
+        self.add_runs(filter, row, 1);
     }
 
-    /// Counts runs of one status, all of which match.
-    pub(super) fn add_runs(&mut self, filter: &Filter, status: i32, runs: i64) {
+    /// Counts runs that all match, and are in the group of this row. Those without a value have the empty name.
+    pub(super) fn add_runs(&mut self, filter: &Filter, row: &Row, runs: i64) {
         self.total += runs;
-        if filter.group_by() == Some(GroupBy::ExecutionStatus) {
-            let status = WorkflowExecutionStatus::try_from(status).unwrap_or_default();
-            *self.groups.entry((status as i32, status_name(status).to_owned())).or_default() += runs;
-        }
+        let Some(field) = &filter.group_by else { return };
+        let group = match field.value(row) {
+            Some(Value::Text(name)) => (0, name),
+            Some(Value::Int(_)) => {
+                let status = WorkflowExecutionStatus::try_from(row.status).unwrap_or_default();
+                (status as i32, status_name(status).to_owned())
+            }
+            _ => (0, String::new()),
+        };
+        self.add_to_group(group, runs);
     }
 
-    pub fn merge(&mut self, other: &Counts) {
+    fn add_to_group(&mut self, group: (i32, String), runs: i64) {
+        let bytes = group.1.len();
+        *self.groups.entry(group).or_insert_with(|| {
+            self.name_bytes += bytes;
+            0
+        }) += runs;
+    }
+
+    pub fn merge(&mut self, other: &Counts) -> Result<(), SearchError> {
         self.total += other.total;
-        for (group, count) in &other.groups {
-            *self.groups.entry(group.clone()).or_default() += count;
+        for (group, runs) in &other.groups {
+            self.add_to_group(group.clone(), *runs);
         }
+        self.check()
+    }
+
+    pub(super) fn check(&self) -> Result<(), SearchError> {
+        let fits = self.groups.len() <= GROUPS_MAX && self.name_bytes <= GROUPS_BYTES_MAX;
+        if fits { Ok(()) } else { Err(SearchError::TooManyGroups) }
     }
 
     pub fn response(&self) -> CountWorkflowExecutionsResponse {

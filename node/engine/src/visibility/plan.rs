@@ -6,7 +6,7 @@
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 
 use super::{
-    fields::Source,
+    fields::{Field, Source},
     filter::{Comparison, Condition, Filter},
     index::{is_indexed, is_indexed_text},
     page::{SortKeys, after_close, after_start, is_closed},
@@ -21,7 +21,7 @@ const STATUS: &str = "ExecutionStatus";
 const VALUES_MAX: usize = 64;
 
 /// By how much the clocks of two leaders may differ.
-const CLOCKS_APART_MAX_NANOS: i64 = 60 * 60 * 1_000_000_000;
+pub(super) const CLOCKS_APART_MAX_NANOS: i64 = 60 * 60 * 1_000_000_000;
 
 /// Where the matching runs are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +69,16 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// Whether `ORDER BY` asks for the order that the list has anyway.
+pub(super) fn is_list_order(filter: &Filter) -> bool {
+    let is_open_only = || Plan::of(filter).within.iter().all(SortKeys::is_open);
+    match &filter.order_by[..] {
+        [by] => by.is_latest_first("CloseTime") || by.is_latest_first("StartTime") && is_open_only(),
+        [first, then] => first.is_latest_first("CloseTime") && then.is_latest_first("StartTime"),
+        _ => false,
+    }
+}
+
 impl Classes<'_> {
     /// Whether nothing is demanded of type or status.
     pub(super) fn is_any(&self) -> bool {
@@ -77,9 +87,18 @@ impl Classes<'_> {
 
     /// Whether a run of this type and status can match.
     pub(super) fn hold(&self, workflow_type: &str, status: i32) -> bool {
-        let row = Row { workflow_type: workflow_type.to_owned(), status, ..Row::default() };
+        let row = row_of_class(workflow_type, status);
         self.demands.iter().all(|demand| demand.holds(&row) == Some(true))
     }
+}
+
+pub(super) fn is_of_class(field: &Field) -> bool {
+    field.is_system(TYPE) || field.is_system(STATUS)
+}
+
+/// A row that stands for all runs of a type and status.
+pub(super) fn row_of_class(workflow_type: &str, status: i32) -> Row {
+    Row { workflow_type: workflow_type.to_owned(), status, ..Row::default() }
 }
 
 fn flatten<'a>(condition: &'a Condition, into: &mut Vec<&'a Condition>) {
@@ -107,6 +126,9 @@ fn path(demand: &Condition) -> Option<Path> {
     let (field, texts) = match demand {
         Condition::StartsWith { field, not: false, prefix } => {
             return field.is_system("WorkflowId").then(|| Path::IdsFrom(prefix.clone()));
+        }
+        Condition::Like { field, not: false, pattern } if !pattern.prefix.is_empty() => {
+            return field.is_system("WorkflowId").then(|| Path::IdsFrom(pattern.prefix.clone()));
         }
         Condition::Compare { field, comparison: Comparison::Equal, value: Value::Text(text) } => {
             (field, vec![text.clone()])
@@ -140,6 +162,8 @@ fn is_about(condition: &Condition, fields: &[&str]) -> bool {
         | Condition::In { field, .. }
         | Condition::Between { field, .. }
         | Condition::StartsWith { field, .. }
+        | Condition::Like { field, .. }
+        | Condition::Contains { field, .. }
         | Condition::IsNull { field, .. }
         | Condition::ListHas { field, .. }
         | Condition::TextHas { field, .. } => fields.iter().any(|name| field.is_system(name)),

@@ -66,6 +66,9 @@ enum Query {
     Keyword(&'static str, String),
     KeywordIn(bool, Vec<String>),
     KeywordStarts(bool, String),
+    KeywordLike(bool, String),
+    KeywordContains(bool, String),
+    ListLike(bool, String),
     Number(&'static str, f64),
     NumberBetween(bool, i64, i64),
     Flag(&'static str, bool),
@@ -77,7 +80,7 @@ enum Query {
 }
 
 const OPERATORS: [&str; 6] = ["=", "!=", "<", "<=", ">", ">="];
-const WORDS: [&str; 6] = ["", "a", "ab", "B", "it's", "\"q\\"];
+const WORDS: [&str; 8] = ["", "a", "ab", "a%b", "ü", "B", "it's", "\"q\\"];
 
 fn query(dice: &Dice, depth: usize) -> Query {
     let word = || (*dice.pick(&WORDS)).to_owned();
@@ -93,7 +96,12 @@ fn query(dice: &Dice, depth: usize) -> Query {
             _ => Query::Or(inner(), inner()),
         };
     }
-    match dice.below(10) {
+    let pattern =
+        || (0..dice.below(4)).map(|_| *dice.pick(&["%", "%", "_", "a", "b", "'", "\\\\", "\\%"])).collect();
+    match dice.below(13) {
+        9 => Query::KeywordLike(not, pattern()),
+        10 => Query::KeywordContains(not, word()),
+        11 => Query::ListLike(not, pattern()),
         0 => Query::Id(operator, word()),
         1 => Query::Length(operator, number()),
         2 => Query::Keyword(operator, word()),
@@ -136,17 +144,20 @@ fn written(query: &Query, dice: &Dice) -> String {
     let spelled = |operator: &str| if operator == "!=" && dice.often() { "<>" } else { operator }.to_owned();
     let compared =
         |field: &str, operator: &str, value: String| format!("{}{}{value}", name(field), spelled(operator));
+    let worded = |field: &str, not: bool, word: &str, value: &str| {
+        format!("{}{}{}{}{}", name(field), space(), maybe_not(not), case(word), text(value))
+    };
     match query {
+        Query::KeywordLike(not, pattern) => worded("Kw", *not, "like", pattern),
+        Query::KeywordContains(not, part) => worded("Kw", *not, "contains", part),
+        Query::ListLike(not, pattern) => worded("List", *not, "like", pattern),
         Query::Id(operator, value) => compared("WorkflowId", operator, text(value)),
         Query::Length(operator, value) => compared("HistoryLength", operator, value.to_string()),
         Query::Keyword(operator, value) => compared("Kw", operator, text(value)),
         Query::KeywordIn(not, values) => {
             format!("{}{}{}{}{}", name("Kw"), space(), maybe_not(*not), case("in"), texts(values))
         }
-        Query::KeywordStarts(not, prefix) => {
-            let words = format!("{}{}", maybe_not(*not), case("starts_with"));
-            format!("{}{}{words}{}", name("Kw"), space(), text(prefix))
-        }
+        Query::KeywordStarts(not, prefix) => worded("Kw", *not, "starts_with", prefix),
         Query::Number(operator, value) => compared("Num", operator, format!("{value:?}")),
         Query::NumberBetween(not, from, to) => {
             let words = format!("{}{}", maybe_not(*not), case("between"));
@@ -166,6 +177,22 @@ fn written(query: &Query, dice: &Dice) -> String {
         Query::And(left, right) => format!("{} {} {}", inner(left), case("and"), inner(right)),
         Query::Or(left, right) => format!("{}{}{}", inner(left), dice.pick(&[" or ", "||"]), inner(right)),
     }
+}
+
+/// By trying one way after the other.
+fn is_like(text: &str, pattern: &str) -> bool {
+    let (mut text_rest, mut rest) = (text.chars(), pattern.chars());
+    let first = text_rest.next();
+    let fits = match rest.next() {
+        None => return first.is_none(),
+        Some('%') => {
+            return is_like(text, rest.as_str()) || first.is_some() && is_like(text_rest.as_str(), pattern);
+        }
+        Some('_') => first.is_some(),
+        Some('\\') => first == rest.next(),
+        plain => first == plain,
+    };
+    fits && is_like(text_rest.as_str(), rest.as_str())
 }
 
 /// True, false, or not known: SQL's logic as 2, 0 and 1.
@@ -190,6 +217,13 @@ fn truth(query: &Query, row: &Plain) -> u8 {
         Query::KeywordIn(not, values) => known(row.keyword.as_ref().map(|k| values.contains(k) != *not)),
         Query::KeywordStarts(not, prefix) => {
             known(row.keyword.as_ref().map(|keyword| keyword.starts_with(prefix.as_str()) != *not))
+        }
+        Query::KeywordLike(not, pattern) => known(row.keyword.as_ref().map(|k| is_like(k, pattern) != *not)),
+        Query::KeywordContains(not, part) => {
+            known(row.keyword.as_ref().map(|k| k.contains(part.as_str()) != *not))
+        }
+        Query::ListLike(not, pattern) => {
+            known(Some(row.list.iter().flatten().any(|item| is_like(item, pattern)) != *not))
         }
         Query::Number(operator, value) => {
             by(operator, row.number.and_then(|number| (number as f64).partial_cmp(value)))
@@ -238,6 +272,7 @@ fn stored(plain: &Plain, number: usize, dice: &Dice) -> Row {
     let values = [
         ("Kw", plain.keyword.as_ref().map(quoted)),
         ("Num", plain.number.map(|number| number.to_string())),
+        ("Dbl", plain.number.map(|number| format!("{:?}", number as f64 / -2.0))),
         ("Flag", plain.flag.map(|flag| flag.to_string())),
         ("List", plain.list.as_ref().map(listed)),
     ];
@@ -262,6 +297,7 @@ fn attributes() -> BTreeMap<String, ValueType> {
     let types = [
         ("Kw", ValueType::Keyword),
         ("Num", ValueType::Int),
+        ("Dbl", ValueType::Double),
         ("Flag", ValueType::Bool),
         ("List", ValueType::KeywordList),
     ];
@@ -391,7 +427,7 @@ fn pages_put_together_are_the_list() {
             assert!(part.rows.len() <= size);
             listed.extend(part.rows.iter().map(|found| Row::decode(&found.row).unwrap()));
             let Some(read_to) = part.read_to else { break };
-            after = PageToken::decode(&PageToken { after: read_to }.encode()).unwrap().unwrap().after;
+            after = read_to;
         }
         assert_eq!(listed, expected, "seed {seed}: {text}");
         let mut counted = 0;
@@ -408,11 +444,120 @@ fn pages_put_together_are_the_list() {
     }
 }
 
+/// A value as it was stored, in a form that compares; none if the row has none.
+fn stored_value(row: &Row, name: &str) -> Option<(i64, String)> {
+    Some(match name {
+        "StartTime" => (row.start_time, String::new()),
+        "CloseTime" => (row.close_time.unwrap_or(i64::MAX), String::new()),
+        "HistoryLength" => (row.closed?.history_length, String::new()),
+        "WorkflowType" => (0, row.workflow_type.clone()),
+        "WorkflowId" => (0, row.workflow_id.clone()),
+        _ => match json::parse(&row.search_attribute(name)?.data)? {
+            json::Json::Text(text) => (0, text),
+            json::Json::Bool(flag) => (flag.into(), String::new()),
+            json::Json::Number(number) => ((number.parse::<f64>().ok()? * 2.0) as i64, String::new()),
+            _ => return None,
+        },
+    })
+}
+
+/// A condition that reads rows in list order, and the rows of several shards that match it.
+fn shards_and_matches(dice: &Dice) -> (&'static str, Vec<(MemoryTables, Vec<u16>)>, Vec<Row>) {
+    let conditions = [
+        "",
+        "",
+        "ExecutionStatus = 'Running'",
+        "WorkflowType NOT LIKE 'T'",
+        "Kw IN ('a', 'ab', 'B')",
+        "Num > -2",
+    ];
+    let condition = *dice.pick(&conditions);
+    let filter = Filter::parse(condition, &attributes()).unwrap();
+    let (tables, mut rows) = tables(dice, 1 + dice.below(4));
+    rows.retain(|row| filter.matches(row));
+    (condition, tables, rows)
+}
+
+#[test]
+fn sorted_pages_put_together_are_the_sorted_list_up_to_its_limit() {
+    let limits = Limits::default();
+    let names =
+        ["StartTime", "CloseTime", "HistoryLength", "WorkflowType", "WorkflowId", "Kw", "Flag", "Num", "Dbl"];
+    for seed in 0..SEEDS / 2 {
+        let dice = Dice(Stamp::new(Time(0), seed, &limits));
+        let (condition, tables, mut expected) = shards_and_matches(&dice);
+        let order: Vec<(&str, &str)> = (0..1 + dice.below(2))
+            .map(|_| (*dice.pick(&names), *dice.pick(&["", "asc", "DESC", "desc"])))
+            .collect();
+        for (name, direction) in [("StartTime", "desc")].iter().chain(order.iter().rev()) {
+            let is_descending = direction.eq_ignore_ascii_case("desc");
+            expected.sort_by(|a, b| match (stored_value(a, name), stored_value(b, name)) {
+                (Some(a), Some(b)) if is_descending => b.cmp(&a),
+                (Some(a), Some(b)) => a.cmp(&b),
+                (a, b) => a.is_none().cmp(&b.is_none()),
+            });
+        }
+        let order: Vec<String> =
+            order.iter().map(|(name, direction)| format!("{name} {direction}")).collect();
+        let mut text = format!("{condition} ORDER BY {}", order.join(", "));
+        if dice.often() {
+            let limit = 1 + dice.below(ROWS);
+            text += &format!(" LIMIT {limit}");
+            expected.truncate(limit);
+        }
+        let filter =
+            Filter::parse_for(Purpose::List, Subject::Workflows, &text, &attributes(), None).unwrap();
+        let size = 1 + dice.below(10);
+        let (mut listed, mut next) = (Vec::new(), Some(PageToken::first(Time(7))));
+        while let Some(token) = next {
+            assert!(listed.len() <= ROWS && token.now == Time(7), "seed {seed}: {text}");
+            let most = token.rows_max(&filter, size);
+            let part_of = |(tables, blocks): &(MemoryTables, Vec<u16>)| {
+                search(&filter, blocks, &token.after, ROWS).list(tables, most).unwrap()
+            };
+            let page = merge(tables.iter().map(part_of).collect(), most);
+            listed.extend(page.rows.iter().map(|found| Row::decode(&found.row).unwrap()));
+            next =
+                token.next(&filter, size, &page).and_then(|next| PageToken::decode(&next.encode()).unwrap());
+        }
+        assert_eq!(listed, expected, "seed {seed}: {text}");
+    }
+}
+
+#[test]
+fn groups_put_together_are_the_groups_of_all_rows() {
+    let limits = Limits::default();
+    for seed in 0..SEEDS / 4 {
+        let dice = Dice(Stamp::new(Time(0), seed, &limits));
+        let (condition, tables, rows) = shards_and_matches(&dice);
+        let name = *dice.pick(&["WorkflowType", "WorkflowId", "Kw"]);
+        let mut expected = BTreeMap::new();
+        for row in &rows {
+            *expected.entry(stored_value(row, name).unwrap_or_default().1).or_insert(0) += 1;
+        }
+        let text = format!("{condition} GROUP BY {name}");
+        let filter =
+            Filter::parse_for(Purpose::Count, Subject::Workflows, &text, &attributes(), None).unwrap();
+        let mut counts = Counts::default();
+        for (tables, blocks) in &tables {
+            let mut next = Some(Vec::new());
+            while let Some(after) = next {
+                let (part, read_to) = search(&filter, blocks, &after, 3).count(tables).unwrap();
+                counts.merge(&part).unwrap();
+                next = read_to;
+            }
+        }
+        let groups: BTreeMap<_, _> =
+            counts.groups.into_iter().map(|((_, name), runs)| (name, runs)).collect();
+        assert_eq!((counts.total, groups), (rows.len() as i64, expected), "seed {seed}: {text}");
+    }
+}
+
 #[test]
 fn tokens_that_are_not_ours_are_refused() {
     assert_eq!(PageToken::decode(b""), Ok(None));
     assert!(PageToken::decode(b"zz").is_err());
-    let mut bytes = PageToken { after: vec![1, 2, 3] }.encode();
+    let mut bytes = PageToken::first(Time(1)).encode();
     bytes.push(0);
     assert!(PageToken::decode(&bytes).is_err());
 }
@@ -438,7 +583,7 @@ fn runs_are_found_by_workflow_id() {
     add("order", 2);
     let blocks: Vec<u16> = (0..SLOTS).step_by(usize::from(SLOTS_PER_BLOCK)).collect();
     let found = |text: &str, size: usize| {
-        let filter = Filter::parse(text, &attributes()).unwrap();
+        let filter = Filter::parse_for(Purpose::List, Subject::Workflows, text, &attributes(), None).unwrap();
         let mut after = Vec::new();
         let mut found = Vec::new();
         loop {
@@ -464,5 +609,9 @@ fn runs_are_found_by_workflow_id() {
     assert_eq!(found("WorkflowId STARTS_WITH 'order-'", 100).len(), 307);
     assert_eq!(found("WorkflowId STARTS_WITH 'or'", 50).len(), 609);
     assert_eq!(found("WorkflowId STARTS_WITH 'xxxx'", 50).len(), 296);
+    assert_eq!(
+        found("WorkflowId LIKE 'or%29_' AND WorkflowId LIKE '%9' ORDER BY WorkflowId DESC", 1),
+        runs(&["order-299-0", "or299-0"])
+    );
     assert_eq!(found("WorkflowId STARTS_WITH 'y'", 50).len(), 0);
 }

@@ -2,6 +2,9 @@
 //!
 //! What is read is in list order, so a list goes on behind the sort key up to which it was read, wherever
 //! that was. The tables may change meanwhile: a run that closes moves to a later place, and may come twice.
+//!
+//! No index has the order of an `ORDER BY`. For each page a shard reads all rows that may match and keeps the
+//! first; it refuses if they are more than it reads at once.
 
 use std::{
     cmp::Reverse,
@@ -9,15 +12,17 @@ use std::{
 };
 
 use super::{
-    filter::{Filter, GroupBy},
+    filter::Filter,
     index::{Tally, Term, listed_start, tally_start, tally_type},
-    page::{Counts, Found, Part, SortKeys},
-    plan::{Path, Plan},
+    order,
+    page::{Counts, Found, GROUPS_BYTES_MAX, GROUPS_MAX, Part, SortKeys},
+    plan::{self, CLOCKS_APART_MAX_NANOS, Path, Plan},
     row::Row,
 };
 use crate::base::{
     codec::CodecError,
     key::{SLOTS_PER_BLOCK, WorkflowKey, block},
+    reject::Reject,
     rows::{Kind, end_of, executions_start, kind_end, kind_start, parse_run_row, push_text},
 };
 
@@ -34,6 +39,25 @@ const RUNS_BY_PREFIX_MAX: usize = 4_096;
 const PART_BYTES_MAX: usize = 8 << 20;
 
 pub type Rows<'a> = Box<dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + 'a>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SearchError {
+    #[error("a row of a list is unreadable: {0}")]
+    Unreadable(#[from] CodecError),
+    #[error("'ORDER BY' would read more than {0} rows of a shard: narrow the query")]
+    TooManyToSort(usize),
+    #[error("'GROUP BY' makes more than {GROUPS_MAX} groups, or {GROUPS_BYTES_MAX} bytes of their names")]
+    TooManyGroups,
+}
+
+impl From<SearchError> for Reject {
+    fn from(error: SearchError) -> Reject {
+        match error {
+            SearchError::Unreadable(_) => Reject::Internal(error.to_string()),
+            _ => Reject::InvalidArgument(format!("invalid query: {error}")),
+        }
+    }
+}
 
 /// Tables, to be read.
 pub trait Stored {
@@ -59,24 +83,17 @@ pub struct Search<'a> {
 
 impl Search<'_> {
     /// The first `most` runs that match.
-    pub fn list(&self, stored: &dyn Stored, most: usize) -> Result<Part, CodecError> {
+    pub fn list(&self, stored: &dyn Stored, most: usize) -> Result<Part, SearchError> {
         let plan = Plan::of(self.filter);
         if let Some(runs) = self.by_id(stored, &plan)? {
-            let mut first = BTreeMap::new();
-            let mut read_to = None;
+            let mut first = First::new(self, most);
             for row in runs {
                 let row = row?;
-                let sort_key = row.sort_key();
-                if sort_key.as_slice() > self.after && self.filter.matches(&row) {
-                    first.insert(sort_key, row.encode());
-                }
-                if first.len() > most {
-                    first.pop_last();
-                    read_to = first.last_key_value().map(|(sort_key, _)| sort_key.clone());
+                if self.filter.matches(&row) {
+                    first.add(&row, row.encode());
                 }
             }
-            let rows = first.into_iter().map(|(sort_key, row)| Found { sort_key, row }).collect();
-            return Ok(Part { rows, read_to });
+            return Ok(first.part());
         }
         self.page(self.streams(stored, &plan)?, most)
     }
@@ -87,11 +104,14 @@ impl Search<'_> {
         stored: &dyn Stored,
         starts: Vec<Vec<u8>>,
         most: usize,
-    ) -> Result<Part, CodecError> {
+    ) -> Result<Part, SearchError> {
         self.page(self.streams_at(stored, starts), most)
     }
 
-    fn page(&self, streams: Vec<Stream<'_>>, most: usize) -> Result<Part, CodecError> {
+    fn page(&self, streams: Vec<Stream<'_>>, most: usize) -> Result<Part, SearchError> {
+        if !self.filter.order_by.is_empty() {
+            return self.sorted_page(streams, most);
+        }
         let mut rows = Vec::new();
         let mut bytes = 0;
         let read_to = self.walk(streams, |found, _| {
@@ -102,26 +122,46 @@ impl Search<'_> {
         Ok(Part { rows, read_to })
     }
 
+    fn sorted_page(&self, streams: Vec<Stream<'_>>, most: usize) -> Result<Part, SearchError> {
+        let by_start = self.filter.order_by[0].is_latest_first("StartTime");
+        let mut first = First::new(self, most);
+        let mut is_settled = false;
+        let read_to = self.walk(streams, |found, row| {
+            first.add(row, found.row);
+            // All rows from here on closed, and so started, before one for which there is no room.
+            if let (true, Some(close), Some((_, start))) = (by_start, row.close_time, &first.left_out) {
+                is_settled = close.saturating_add(CLOCKS_APART_MAX_NANOS) < *start;
+            }
+            !is_settled
+        })?;
+        if read_to.is_some() && !is_settled {
+            return Err(SearchError::TooManyToSort(self.reads_max));
+        }
+        Ok(first.part())
+    }
+
     /// How many runs match, and up to where they are counted if there are more.
-    pub fn count(&self, stored: &dyn Stored) -> Result<(Counts, Option<Vec<u8>>), CodecError> {
+    pub fn count(&self, stored: &dyn Stored) -> Result<(Counts, Option<Vec<u8>>), SearchError> {
         let plan = Plan::of(self.filter);
         let mut counts = Counts::default();
-        if plan.classes.is_all && self.filter.group_by() != Some(GroupBy::NamespaceDivision) {
+        if plan.classes.is_all && self.filter.group_by.as_ref().is_none_or(plan::is_of_class) {
             for block in self.blocks {
                 self.tallies(stored, *block, |workflow_type, tally| {
                     for (division, status, runs) in tally.counts() {
                         if !division && plan.classes.hold(workflow_type, status) {
-                            counts.add_runs(self.filter, status, runs);
+                            counts.add_runs(self.filter, &plan::row_of_class(workflow_type, status), runs);
                         }
                     }
-                    true
+                    counts.check().is_ok()
                 })?;
+                counts.check()?;
             }
             return Ok((counts, None));
         }
         if let Some(runs) = self.by_id(stored, &plan)? {
             for row in runs {
                 counts.add(self.filter, &row?);
+                counts.check()?;
             }
             return Ok((counts, None));
         }
@@ -133,16 +173,17 @@ impl Search<'_> {
         &self,
         stored: &dyn Stored,
         starts: Vec<Vec<u8>>,
-    ) -> Result<(Counts, Option<Vec<u8>>), CodecError> {
+    ) -> Result<(Counts, Option<Vec<u8>>), SearchError> {
         self.count_walked(self.streams_at(stored, starts))
     }
 
-    fn count_walked(&self, streams: Vec<Stream<'_>>) -> Result<(Counts, Option<Vec<u8>>), CodecError> {
+    fn count_walked(&self, streams: Vec<Stream<'_>>) -> Result<(Counts, Option<Vec<u8>>), SearchError> {
         let mut counts = Counts::default();
         let read_to = self.walk(streams, |_, row| {
-            counts.add(self.filter, row);
-            true
+            counts.add_runs(self.filter, row, 1);
+            counts.check().is_ok()
         })?;
+        counts.check()?;
         Ok((counts, read_to))
     }
 
@@ -242,7 +283,8 @@ impl Search<'_> {
         start: Vec<u8>,
         listed: Option<Vec<u8>>,
     ) -> Stream<'s> {
-        let left = plan.within.iter().filter_map(|keys| keys.after(self.after)).collect();
+        let after = if self.filter.order_by.is_empty() { self.after } else { &[] };
+        let left = plan.within.iter().filter_map(|keys| keys.after(after)).collect();
         Stream { stored, start, listed, left, rows: None }
     }
 
@@ -355,6 +397,46 @@ impl Search<'_> {
                 None => return,
             }
         }
+    }
+}
+
+/// The first rows of a page, among rows that come in any order.
+struct First<'a> {
+    search: &'a Search<'a>,
+    most: usize,
+    /// By their sort keys, each with its start.
+    rows: BTreeMap<Vec<u8>, (i64, Vec<u8>)>,
+    bytes: usize,
+    /// Sort key and start of the first row for which there is no room.
+    left_out: Option<(Vec<u8>, i64)>,
+}
+
+impl<'a> First<'a> {
+    fn new(search: &'a Search<'a>, most: usize) -> First<'a> {
+        First { search, most, rows: BTreeMap::new(), bytes: 0, left_out: None }
+    }
+
+    fn add(&mut self, row: &Row, encoded: Vec<u8>) {
+        let key = order::sort_key(&self.search.filter.order_by, row);
+        if *key <= *self.search.after || self.left_out.as_ref().is_some_and(|(left_out, _)| key >= *left_out)
+        {
+            return;
+        }
+        self.bytes += encoded.len();
+        self.bytes -= self.rows.insert(key, (row.start_time, encoded)).map_or(0, |(_, before)| before.len());
+        while self.rows.len() > 1
+            && (self.rows.len() > self.most || self.bytes > PART_BYTES_MAX)
+            && let Some((key, (start, encoded))) = self.rows.pop_last()
+        {
+            self.bytes -= encoded.len();
+            self.left_out = Some((key, start));
+        }
+    }
+
+    fn part(self) -> Part {
+        let read_to = self.left_out.and(self.rows.keys().next_back().cloned());
+        let rows = self.rows.into_iter().map(|(sort_key, (_, row))| Found { sort_key, row }).collect();
+        Part { rows, read_to }
     }
 }
 

@@ -35,6 +35,7 @@ fn check(recorded: &str, expected: ExpectFile) {
 fn attributes() -> BTreeMap<String, ValueType> {
     let types = [
         ("Kw", ValueType::Keyword),
+        ("Status", ValueType::Keyword),
         ("KwOther", ValueType::Keyword),
         ("Num", ValueType::Int),
         ("Dbl", ValueType::Double),
@@ -106,12 +107,20 @@ fn rows() -> Vec<Row> {
                 ("Txt", r#""hello-there fox""#),
             ],
         ),
-        closed(row("done", 18, &[("Kw", r#""zzz""#)]), 3_807_392, WorkflowExecutionStatus::Terminated),
+        closed(
+            row("done", 18, &[("Kw", r#""zzz""#), ("Status", r#""50%_paid""#)]),
+            3_807_392,
+            WorkflowExecutionStatus::Terminated,
+        ),
     ]
 }
 
 fn found(query: &str) -> String {
-    let filter = match Filter::parse(query, &attributes()) {
+    found_by(Filter::parse(query, &attributes()))
+}
+
+fn found_by(filter: Result<Filter, FilterError>) -> String {
+    let filter = match filter {
         Ok(filter) => filter,
         Err(error) => return error.to_string(),
     };
@@ -136,6 +145,101 @@ fn queries_find_what_the_real_server_finds() {
 #[test]
 fn queries_are_refused_as_the_real_server_refuses_them() {
     check(include_str!("testdata/refused.txt"), expect_file!["testdata/refused.txt"]);
+}
+
+#[test]
+fn queries_have_words_that_the_real_server_lacks() {
+    use Purpose::{Count, List, Match};
+    let long = format!("Kw LIKE '{}'", "%".repeat(128));
+    let mut answers = String::new();
+    for (purpose, query) in [
+        (Match, "Status STARTS_WITH '50'"),
+        (Match, "STATUS = 'x'"),
+        (Match, r"Status LIKE '50\%\_p%'"),
+        (Match, r"Kw LIKE 'a\_c'"),
+        (Match, "Kw NOT LIKE 'a_c'"),
+        (Match, "Txt LIKE '%big W%'"),
+        (Match, "Txt NOT CONTAINS 'o-t'"),
+        (Match, "List LIKE 'Y%'"),
+        (Match, "List CONTAINS 'y'"),
+        (Match, "List CONTAINS 'Y'"),
+        (Match, "Num CONTAINS 5"),
+        (Match, "ExecutionStatus LIKE 'Run%'"),
+        (Match, "ExecutionStatus NOT LIKE 'Running'"),
+        (Match, long.as_str()),
+        (Match, "StartTime BETWEEN 'now-7ns' AND 'now'"),
+        (Match, "Moment < 'now-900d'"),
+        (Match, "WorkflowId = 'now'"),
+        (Match, "Num > 0 LIMIT 1"),
+        (Match, "Num > 0 ORDER BY Num"),
+        (Match, "Num > 0 GROUP BY Kw"),
+        (List, "LIMIT -1"),
+        (List, "LIMIT 1, 2"),
+        (List, "ORDER BY List"),
+        (List, "ORDER BY Kw, Num, Dbl, Flag, Moment"),
+        (Count, "GROUP BY Kw"),
+        (Count, "GROUP BY WorkflowType"),
+        (Count, "GROUP BY List"),
+        (Count, "GROUP BY Kw LIMIT 1"),
+    ] {
+        let filter =
+            Filter::parse_for(purpose, Subject::Workflows, query, &attributes(), Some(Time(START + 13)));
+        let found = found_by(filter);
+        answers += &format!("{query:.40}: {}\n", found.trim_start_matches("invalid query: "));
+    }
+    expect![[r#"
+        Status STARTS_WITH '50': done
+        STATUS = 'x': invalid search attribute: status
+        Status LIKE '50\%\_p%': done
+        Kw LIKE 'a\_c': 
+        Kw NOT LIKE 'a_c': done other
+        Txt LIKE '%big W%': full
+        Txt NOT CONTAINS 'o-t': bare done full
+        List LIKE 'Y%': full
+        List CONTAINS 'y': other
+        List CONTAINS 'Y': 
+        Num CONTAINS 5: operation is not supported: operator 'CONTAINS' not supported for Int type search attribute 'Num'
+        ExecutionStatus LIKE 'Run%': invalid expression: invalid ExecutionStatus value 'Run%'
+        ExecutionStatus NOT LIKE 'Running': done
+        Kw LIKE '%%%%%%%%%%%%%%%%%%%%%%%%%%%%%%%: invalid expression: LIKE pattern has more than 127 characters
+        StartTime BETWEEN 'now-7ns' AND 'now': full other
+        Moment < 'now-900d': full
+        WorkflowId = 'now': 
+        Num > 0 LIMIT 1: operation is not supported: 'LIMIT' clause
+        Num > 0 ORDER BY Num: operation is not supported: 'ORDER BY' clause
+        Num > 0 GROUP BY Kw: operation is not supported: 'GROUP BY' clause is not supported for search attribute Kw
+        LIMIT -1: invalid expression: 'LIMIT' takes one whole number that is not negative
+        LIMIT 1, 2: invalid expression: 'LIMIT' takes one whole number that is not negative
+        ORDER BY List: operation is not supported: unable to sort by search attribute type KeywordList
+        ORDER BY Kw, Num, Dbl, Flag, Moment: invalid expression: 'ORDER BY' has more than 4 fields
+        GROUP BY Kw: =1 ABC=1 abc=1 zzz=1
+        GROUP BY WorkflowType: Wt=4
+        GROUP BY List: operation is not supported: 'GROUP BY' clause is not supported for search attribute List
+        GROUP BY Kw LIMIT 1: operation is not supported: 'LIMIT' clause
+    "#]].assert_eq(&answers);
+}
+
+#[test]
+fn an_attribute_called_status_is_found_in_any_case() {
+    let custom: BTreeMap<_, _> = [("status".to_owned(), ValueType::Keyword)].into();
+    let filter = Filter::parse("Status = 'paid'", &custom).unwrap();
+    assert!(filter.matches(&row("w", 0, &[("status", r#""paid""#)])));
+}
+
+#[test]
+fn a_count_has_room_for_so_many_groups() {
+    let query = "GROUP BY WorkflowId";
+    let filter = Filter::parse_for(Purpose::Count, Subject::Workflows, query, &attributes(), None).unwrap();
+    for (groups, bytes) in [(page::GROUPS_MAX, 8), (page::GROUPS_BYTES_MAX / 1024, 1024)] {
+        let mut all = Counts::default();
+        let mut add = |number: usize| {
+            let mut one = Counts::default();
+            one.add(&filter, &Row { workflow_id: format!("{number:0bytes$}"), ..Row::default() });
+            all.merge(&one).is_ok()
+        };
+        assert!((0..groups).chain([0]).all(&mut add));
+        assert!(!add(groups));
+    }
 }
 
 #[test]
@@ -304,7 +408,7 @@ fn counts_are_answered_in_groups() {
         other.add(&filter, &row);
     }
     other.add(&filter, &closed(row("failed", 0, &[]), 1, WorkflowExecutionStatus::Failed));
-    counts.merge(&other);
+    counts.merge(&other).unwrap();
     let response = counts.response();
     let groups: Vec<_> = response
         .groups

@@ -20,8 +20,9 @@ const NAME_PARTS_MAX: usize = 3;
 pub(crate) struct Statement {
     pub(crate) condition: Option<Expr>,
     pub(super) group_by: Vec<Expr>,
-    pub(super) order_by: Vec<Expr>,
-    pub(crate) has_limit: bool,
+    /// Each with whether it is descending.
+    pub(super) order_by: Vec<(Expr, bool)>,
+    pub(crate) limit: Option<Vec<Expr>>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -90,10 +91,13 @@ pub(super) fn parse(query: &str) -> Result<Statement, FilterError> {
         return Ok(Statement::default());
     }
     let begins = |words: &str| query.get(..words.len()).is_some_and(|q| q.eq_ignore_ascii_case(words));
-    statement(query, !begins("order by") && !begins("group by"))
+    let is_limit = query.split_whitespace().next().is_some_and(|word| word.eq_ignore_ascii_case("limit"));
+    let has_condition = !begins("order by") && !begins("group by") && !is_limit;
+    let before = STATEMENT.len() + if has_condition { WHERE.len() } else { 0 };
+    parsed(tokens(query, before)?, before, has_condition)
 }
 
-/// Reads a query that must have a condition.
+/// Reads a query about workers, which must have a condition. There `status` is a keyword, in any case.
 pub(crate) fn parse_condition(query: &str) -> Result<Statement, FilterError> {
     if query.len() > QUERY_BYTES_MAX {
         return Err(FilterError::invalid(format!("query is longer than {QUERY_BYTES_MAX} bytes")));
@@ -101,7 +105,14 @@ pub(crate) fn parse_condition(query: &str) -> Result<Statement, FilterError> {
     match query.trim() {
         // Without any words nothing is put before them either.
         "" => Err(FilterError::malformed("syntax error at position 1".to_owned())),
-        query => statement(query, true),
+        query => {
+            let before = STATEMENT.len() + WHERE.len();
+            let mut tokens = tokens(query, before)?;
+            for located in tokens.iter_mut().filter(|located| located.token.is_keyword("status")) {
+                located.token = Token::Word("status".to_owned());
+            }
+            parsed(tokens, before, true)
+        }
     }
 }
 
@@ -111,16 +122,12 @@ pub fn check_batch(query: &str) -> Result<(), FilterError> {
     if query.len() > QUERY_BYTES_MAX {
         return Err(FilterError::invalid(format!("query is longer than {QUERY_BYTES_MAX} bytes")));
     }
-    parsed(query, BATCH_STATEMENT.len() + WHERE.len(), true).map(|_| ())
-}
-
-fn statement(query: &str, has_condition: bool) -> Result<Statement, FilterError> {
-    parsed(query, STATEMENT.len() + if has_condition { WHERE.len() } else { 0 }, has_condition)
+    let before = BATCH_STATEMENT.len() + WHERE.len();
+    parsed(tokens(query, before)?, before, true).map(|_| ())
 }
 
 /// `before` is how many bytes of the statement precede the query.
-fn parsed(query: &str, before: usize, has_condition: bool) -> Result<Statement, FilterError> {
-    let tokens = tokens(query, before)?;
+fn parsed(tokens: Vec<Located>, before: usize, has_condition: bool) -> Result<Statement, FilterError> {
     let mut parser = Parser { tokens, at: 0, before, depth: 0, terms: 0 };
     parser.statement(has_condition)
 }
@@ -146,16 +153,14 @@ impl Parser {
         if self.eat("order") {
             self.keyword("by")?;
             loop {
-                statement.order_by.push(self.operand()?);
-                let _direction = self.eat("asc") || self.eat("desc");
+                statement.order_by.push((self.operand()?, !self.eat("asc") && self.eat("desc")));
                 if !self.eat_symbol(",") {
                     break;
                 }
             }
         }
         if self.eat("limit") {
-            self.list()?;
-            statement.has_limit = true;
+            statement.limit = Some(self.list()?);
         }
         self.eat_symbol(";");
         if self.peek() == &Token::End { Ok(statement) } else { Err(self.unexpected()) }
@@ -210,6 +215,7 @@ impl Parser {
         let not = self.eat("not");
         for (keyword, operator, negated) in [
             ("like", "LIKE", "NOT LIKE"),
+            ("contains", "CONTAINS", "NOT CONTAINS"),
             ("regexp", "REGEXP", "NOT REGEXP"),
             ("starts_with", "STARTS_WITH", "NOT STARTS_WITH"),
         ] {
@@ -276,8 +282,6 @@ impl Parser {
         let mut parts: Vec<String> = Vec::new();
         loop {
             match self.peek() {
-                // A keyword that is allowed as a name; like all keywords it has no case of its own.
-                Token::Word(name) if name.eq_ignore_ascii_case("status") => parts.push("status".to_owned()),
                 Token::Word(name) | Token::Name(name) => parts.push(name.clone()),
                 _ => return Err(self.unexpected()),
             }

@@ -8,7 +8,10 @@ use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
 
 use crate::{
     base::{reject::Reject, time::Time},
-    visibility::syntax::{self, Expr},
+    visibility::{
+        pattern::Pattern,
+        syntax::{self, Expr},
+    },
 };
 
 /// A query, ready to be asked of workers.
@@ -29,7 +32,7 @@ impl WorkerQuery {
         }
         let statement = syntax::parse_condition(query)
             .map_err(|error| Reject::InvalidArgument(format!("malformed query: {}", error.reason())))?;
-        if statement.has_limit {
+        if statement.limit.is_some() {
             return Err(Reject::InvalidArgument("operation is not supported: 'limit' clause".to_owned()));
         }
         Ok(WorkerQuery { condition: statement.condition })
@@ -158,6 +161,8 @@ fn compare_texts(operator: &str, found: &str, wanted: &str) -> Option<bool> {
     match operator {
         "=" => Some(found == wanted),
         "!=" => Some(found != wanted),
+        "LIKE" | "NOT LIKE" => Some(Pattern::new(wanted)?.matches(found) == (operator == "LIKE")),
+        "CONTAINS" | "NOT CONTAINS" => Some(found.contains(wanted) == (operator == "CONTAINS")),
         "STARTS_WITH" => Some(found.starts_with(wanted)),
         "NOT STARTS_WITH" => Some(!found.starts_with(wanted)),
         _ => None,

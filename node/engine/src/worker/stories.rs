@@ -138,6 +138,8 @@ fn questions_that_make_no_sense_find_nobody() {
         "WorkerInstanceKey = 'a'",
         "Status = 'Running' AND SdkVersion STARTS_WITH '1.'",
         "HostName IS NULL",
+        "SdkVersion LIKE '1._.%' AND SdkVersion NOT LIKE '2%'",
+        "SdkVersion CONTAINS '.2.' AND SdkVersion NOT CONTAINS '4'",
         "WorkerInstanceKey = 'a' OR Nonsense = 'b'",
         "StartTime BETWEEN '2023-11-14T22:13:20Z' AND '2023-11-14T22:13:20Z'",
         "HeartbeatTime < '2020-01-01T00:00:00Z'",

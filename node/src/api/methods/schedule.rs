@@ -23,7 +23,7 @@ use everlog_proto::api::{
         DeleteScheduleRequest, DeleteScheduleResponse, DescribeScheduleRequest,
         ListScheduleMatchingTimesRequest, ListScheduleMatchingTimesResponse, ListSchedulesRequest,
         ListSchedulesResponse, PatchScheduleRequest, PatchScheduleResponse, UpdateScheduleRequest,
-        UpdateScheduleResponse,
+        UpdateScheduleResponse, count_schedules_response::AggregationGroup,
     },
 };
 use everlog_proto::prost::{Message as _, encoding::encoded_len_varint};
@@ -174,8 +174,11 @@ pub(crate) async fn list(scope: Scope, request: ListSchedulesRequest) -> Answer 
 
 pub(crate) async fn count(scope: Scope, request: CountSchedulesRequest) -> Answer {
     let counted = scope.call.shared.backend.count_schedules(scope.namespace_id(), &request.query).await;
-    let count = counted.map_err(|error| Failure::from(error).into_status())?;
-    Ok(encode(&CountSchedulesResponse { count, ..CountSchedulesResponse::default() }))
+    let counted = counted.map_err(|error| Failure::from(error).into_status())?.response();
+    let groups = counted.groups.into_iter();
+    let groups =
+        groups.map(|group| AggregationGroup { group_values: group.group_values, count: group.count });
+    Ok(encode(&CountSchedulesResponse { count: counted.count, groups: groups.collect() }))
 }
 
 /// Asks a schedule where it lives.

@@ -264,7 +264,7 @@ def queries(t):
     own_namespace(t)
     for query in ("not a query", "  a b", "a = 'x' 'y'", "(a = 1", "a in", "order by a", " ", "a = $"):
         start_batch(t, visibility_query=query, termination_operation={})
-    for query in ("x", "NoSuchAttribute = 1", "WorkflowId = 'x' limit 1"):
+    for query in ("x", "NoSuchAttribute = 1", "WorkflowId = 'x' limit 1", "WorkflowId = 'x' group by RunId"):
         start_batch(t, query, visibility_query=query, termination_operation={})
         done(t, query)
 

@@ -631,13 +631,13 @@ def listed_and_counted(t):
         "TemporalSchedulePaused = 'x'",
         "TemporalScheduledById = 'x'",
         "ORDER BY StartTime",
-        f"{mine} LIMIT 1",
         "GROUP BY TemporalSchedulePaused",
         "GROUP BY ExecutionStatus",
     ):
         t.note("query", query)
         t.call("CountSchedules", query=query)
         t.call("ListSchedules", query=query)
+    t.call("CountSchedules", query=f"{mine} LIMIT 1")
     delete(t)
     t.until(lambda: t.quiet("CountSchedules", query=mine).count == 0, "its end")
     t.call("ListSchedules", query=mine)

@@ -94,7 +94,7 @@ def grouped(t):
     until_listed(t, 4, mine(t, "ExecutionStatus != 'Running'"))
     until_listed(t, 5)
     counted(t, mine(t) + " GROUP BY ExecutionStatus")
-    counted(t, mine(t) + " GROUP BY ActivityType")
+    counted(t, mine(t) + " GROUP BY CloseTime")
 
 
 @script

@@ -108,8 +108,7 @@ def grouped(t):
     until_listed(t, 4, mine(t, "ExecutionStatus != 'Running'"))
     until_listed(t, 5)
     counted(t, mine(t) + " GROUP BY ExecutionStatus")
-    counted(t, mine(t) + " GROUP BY Operation")
-    counted(t, mine(t) + " GROUP BY Endpoint")
+    counted(t, mine(t) + " GROUP BY CloseTime")
     terminate(t, t.other("open"))
 
 

@@ -129,8 +129,6 @@ def queries_that_are_refused(t):
     for query in (
         "nonsense",
         "WorkflowId = ",
-        "WorkflowId = 'x' ORDER BY StartTime",
-        "WorkflowId = 'x' LIMIT 3",
         "NoSuchField = 'x'",
         "ExecutionStatus = 'Nonsense'",
         "WorkflowId = 'x' AND ExecutionStatus > 'Running'",
@@ -138,7 +136,7 @@ def queries_that_are_refused(t):
         "StartTime = 'x'",
         "HistoryLength = 'x'",
         "HistoryLength STARTS_WITH 'x'",
-        "WorkflowId LIKE 'x%'",
+        "Status = 'x'",
         "WorkflowId BETWEEN 'a'",
         "(WorkflowId = 'x'",
         "WorkflowId = WorkflowType",
@@ -147,8 +145,26 @@ def queries_that_are_refused(t):
         "WorkflowId IS 'x'",
     ):
         t.call("ListWorkflowExecutions", query=query.replace("'x'", f"'{t.id}'"))
-    t.call("CountWorkflowExecutions", query="GROUP BY WorkflowType")
+    for query in ("GROUP BY StartTime", "WorkflowId = 'x' ORDER BY StartTime", "WorkflowId = 'x' LIMIT 3"):
+        t.call("CountWorkflowExecutions", query=query)
     t.call("CountWorkflowExecutions", query="nonsense")
+
+
+@script(seconds=2)
+def more_words(t):
+    """The judge refuses all of these."""
+    several(t)
+    for more in (
+        "AND WorkflowType LIKE 'r_d-%'",
+        "AND WorkflowType NOT CONTAINS 'ed-'",
+        "AND StartTime > 'now-1h'",
+        "ORDER BY WorkflowType, StartTime LIMIT 3",
+    ):
+        query, token = f"{mine(t)} {more}", b""
+        while page := t.call("ListWorkflowExecutions", query=query, page_size=2, next_page_token=token):
+            if not (token := page.next_page_token):
+                break
+    t.call("CountWorkflowExecutions", query=mine(t) + " GROUP BY WorkflowType")
 
 
 @script

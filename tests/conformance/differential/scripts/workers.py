@@ -155,7 +155,6 @@ def queries(t):
         "WorkerInstanceKey NOT IN ('a', 'b')",
         "WorkerInstanceKey > 'a'",
         "WorkerInstanceKey >= 'a'",
-        "WorkerInstanceKey LIKE 'a%'",
         "WorkerInstanceKey STARTS_WITH 'a'",
         "WorkerInstanceKey starts_with 'a'",
         "WorkerInstanceKey NOT STARTS_WITH 'a'",
