@@ -19,6 +19,7 @@ use everlog_engine::{
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
     runs::{
         execution::{Execution, WorkflowTask},
+        nexus::{Outcome as NexusOutcome, callback::Completion},
         reply::{Reply, StateReply, WorkflowTaskReply},
         request::Request as Asked,
         standalone::request::StandaloneRequest,

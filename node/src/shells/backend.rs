@@ -9,6 +9,7 @@ use everlog_engine::{
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
     queue::{Description, Poller, QueueKey, QueueKind, RATE_PER_SECOND_DEFAULT},
     runs::{
+        nexus::{Outcome as NexusOutcome, callback::Completion},
         reply::{Reply, WorkflowTaskReply},
         request::Request as RunRequest,
         standalone::{self},

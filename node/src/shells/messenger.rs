@@ -97,12 +97,9 @@ impl Messenger {
         if matches!(message.body, Body::ReleaseChild) {
             return None;
         }
-        if let (Subject::Operation(call), Outcome::Nexus(outcome)) = (message.subject, &outcome) {
-            let key = StandaloneKey { kind: Kind::Operation, named: message.from.workflow };
-            let run_id = message.from.run_id.to_string();
-            let called = StandaloneRequest::OperationCalled { run_id, call, outcome: outcome.clone() };
-            // An answer that is lost is asked for again: the operation still owes its call.
-            let _ = self.router.call((key, called)).await;
+        if let Some((kind, answer)) = for_standalone(&message, &outcome) {
+            // An answer that is lost is asked for again: the sender still owes its message.
+            let _ = self.router.call((StandaloneKey { kind, named: message.from.workflow }, answer)).await;
             return None;
         }
         let delivered = Request::Delivered {
@@ -143,6 +140,23 @@ impl Messenger {
             NodeReply::Message(outcome) => Ok(outcome),
             _ => Err(misfit()),
         }
+    }
+}
+
+/// What became of a message whose sender is no workflow.
+fn for_standalone(message: &Message, outcome: &Outcome) -> Option<(Kind, StandaloneRequest)> {
+    let Outcome::Nexus(outcome) = outcome else { return None };
+    let run_id = message.from.run_id.to_string();
+    match message.subject {
+        Subject::Operation(call) => Some((
+            Kind::Operation,
+            StandaloneRequest::OperationCalled { run_id, call, outcome: outcome.clone() },
+        )),
+        Subject::ActivityCallback(delivery) => Some((
+            Kind::Activity,
+            StandaloneRequest::CallbackDelivered { run_id, delivery, outcome: outcome.clone() },
+        )),
+        _ => None,
     }
 }
 

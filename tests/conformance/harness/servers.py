@@ -50,6 +50,8 @@ SWITCHED_ON = {
     "nexusoperation.enableStandalone": "true",
     "frontend.WorkflowPauseEnabled": "true",
     "frontend.WorkflowTimeSkippingEnabled": "true",
+    "history.enableUpdateCallbacks": "true",
+    "activity.enableCallbacks": "true",
 }
 
 

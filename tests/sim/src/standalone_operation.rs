@@ -137,6 +137,7 @@ impl Sim {
             operation: Some(callback.clone()),
             operation_token: "token".into(),
             started: Time::default(),
+            closed: Time::default(),
             links: Vec::new(),
             end: End::Succeeded(Some(Proto(payload(LATER)))),
         };

@@ -6,6 +6,7 @@
 mod activity;
 mod attributes;
 mod build;
+mod callback;
 mod child;
 mod close;
 mod external;
@@ -32,6 +33,7 @@ use crate::{
     runs::{
         execution::{Activity, Execution, begins_ahead},
         fact::{Change, Event, Fact, Record},
+        nexus::callback::End,
     },
     semaphore::Holder,
 };
@@ -131,13 +133,14 @@ fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
         A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
             start::options_updated(execution, a, at);
             skipping::options_updated(execution, a, at);
+            update::options_updated(execution, a, at);
         }
         A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
             skipping::transitioned(execution, a, at)
         }
         A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => update::admitted(execution, a, at),
-        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => update::accepted(execution, a, id),
-        A::WorkflowExecutionUpdateCompletedEventAttributes(a) => update::completed(execution, a, id),
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => update::accepted(execution, a, id, at),
+        A::WorkflowExecutionUpdateCompletedEventAttributes(a) => update::completed(execution, a, id, at),
         A::NexusOperationScheduledEventAttributes(a) => nexus::scheduled(execution, a, id, at),
         A::NexusOperationStartedEventAttributes(a) => nexus::started(execution, a, at),
         A::NexusOperationCancelRequestedEventAttributes(a) => nexus::cancel_requested(execution, a, id, at),
@@ -228,8 +231,9 @@ fn keep(execution: &mut Execution, record: &Record) {
         R::NexusCancelFailed { scheduled_event_id, at, failure, next_time } => {
             nexus::cancel_failed(execution, *scheduled_event_id, *at, failure.as_ref(), *next_time)
         }
-        R::CallbackTried { index, at, failure, next_time, settled } => {
-            nexus::callback_tried(execution, *index, *at, failure.as_ref(), *next_time, *settled)
+        R::CallbackTried(tried) => callback::tried(execution, tried),
+        R::UpdateRejected { update_id, at, failure } => {
+            callback::update_ended(execution, update_id, *at, || End::with_failure(failure.0.clone()))
         }
 
         R::ActivityStarted { scheduled_event_id, attempt, start } => {

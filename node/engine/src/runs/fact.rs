@@ -18,7 +18,7 @@ use crate::{
     base::{codec::Proto, key::RunKey, shared::Shared, time::Time},
     runs::{
         execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Sticky},
-        nexus::Settled,
+        nexus::callback::Tried,
     },
     semaphore::{Claim, Holder},
 };
@@ -200,14 +200,8 @@ pub enum Record {
         failure: Option<Proto<Failure>>,
         next_time: Time,
     },
-    /// A callback of this closed run was tried.
-    CallbackTried {
-        index: u32,
-        at: Time,
-        failure: Option<Proto<Failure>>,
-        next_time: Time,
-        settled: Option<Settled>,
-    },
+    /// A callback was tried.
+    CallbackTried(Tried),
     /// The revision of the routing that led the run to its version of the workers.
     RoutedBy(i64),
     /// The version of the workers that the parent is on does not have the child's queue.
@@ -224,6 +218,12 @@ pub enum Record {
     Claim {
         holder: Holder,
         claim: Option<Box<Claim>>,
+    },
+    /// An update that a reset had admitted with its callbacks was rejected.
+    UpdateRejected {
+        update_id: String,
+        at: Time,
+        failure: Proto<Failure>,
     },
     #[cfg(feature = "next-release")]
     SignalBytes(u64),

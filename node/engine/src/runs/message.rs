@@ -29,7 +29,7 @@ use crate::{
         execution::{Child, Execution},
         nexus::{
             self, Owed,
-            callback::{self, Completion, Posted},
+            callback::{self, Callback, Completion, Delivery, Posted},
         },
         versioning::Inherited,
     },
@@ -58,19 +58,24 @@ pub enum Subject {
     NexusStart(i64, i32),
     /// The handler of this one is to be asked to cancel it, after so many attempts that failed.
     NexusCancel(i64, i32),
-    /// The run has closed and this callback is to be told, after so many attempts that failed.
-    Callback(u32, i32),
+    /// The workflow or an update has ended, and a callback is to be told.
+    Callback(Delivery),
     /// What an operation that runs on its own owes. The sender is no workflow then.
     Operation(Owed),
     /// The claim of the run, or of an activity, on a slot of a semaphore.
     Ticket(Holder),
+    /// A callback of a standalone activity, which is no workflow either.
+    ActivityCallback(Delivery),
 }
 
 impl Subject {
     /// Whether it goes to a handler, who may take as long as a call may take, and would begin twice: it is
     /// repeated only when nothing can come of it any more.
     pub fn is_call(self) -> bool {
-        matches!(self, Subject::NexusStart(..) | Subject::NexusCancel(..) | Subject::Operation(_))
+        match self {
+            Subject::Callback(delivery) | Subject::ActivityCallback(delivery) => delivery.is_external,
+            _ => matches!(self, Subject::NexusStart(..) | Subject::NexusCancel(..) | Subject::Operation(_)),
+        }
     }
 }
 
@@ -217,19 +222,10 @@ pub fn compose(execution: &Execution, subject: Subject) -> Option<Message> {
         Subject::NexusCancel(id, _) => Some(nexus_call(from, subject, nexus::cancel_call(execution, id)?)),
         Subject::Ticket(holder) => Some(of_ticket(Verb::Acquire, execution.claim_of(holder)?.ticket.clone())),
         // No workflow owes it.
-        Subject::Operation(_) => None,
-        Subject::Callback(index, _) => {
-            let callback = execution.nexus.callbacks.get(index as usize)?;
-            let completion = callback::completion(execution, callback)?;
-            let itself = execution.key().clone();
-            if callback.is_of_this_cluster() {
-                let to = completion.operation.as_ref().map_or(itself, |operation| operation.run.clone());
-                let body = Body::NexusCompletion(Box::new(completion));
-                return Some(message(from, subject, to.workflow, to.run_id.to_string(), body));
-            }
-            let posted = Posted::new(callback, completion);
-            let body = Body::Post(Box::new(posted));
-            Some(message(from, subject, itself.workflow, itself.run_id.to_string(), body))
+        Subject::Operation(_) | Subject::ActivityCallback(_) => None,
+        Subject::Callback(delivery) => {
+            let callback = execution.nexus.callbacks.get(delivery.index as usize)?;
+            Some(completion(from, subject, callback, callback::completion(execution, callback)?))
         }
     }
 }
@@ -274,6 +270,17 @@ pub fn of_ticket(verb: Verb, ticket: Ticket) -> Message {
 pub fn nexus_call(from: RunKey, subject: Subject, call: nexus::Call) -> Message {
     let (to, to_run) = (from.workflow.clone(), from.run_id.to_string());
     message(from, subject, to, to_run, Body::NexusCall(Box::new(call)))
+}
+
+/// A completion on its way to an operation of this cluster, or to another server.
+pub fn completion(from: RunKey, subject: Subject, callback: &Callback, completion: Completion) -> Message {
+    let operation = completion.operation.as_ref().filter(|_| callback.is_of_this_cluster());
+    let to = operation.map_or(&from, |operation| &operation.run).clone();
+    let body = match callback.is_of_this_cluster() {
+        true => Body::NexusCompletion(Box::new(completion)),
+        false => Body::Post(Box::new(Posted::new(callback, completion))),
+    };
+    message(from, subject, to.workflow, to.run_id.to_string(), body)
 }
 
 fn message(from: RunKey, subject: Subject, to: WorkflowKey, to_run: String, body: Body) -> Message {

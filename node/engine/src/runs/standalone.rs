@@ -7,6 +7,7 @@
 //! on retries and time-outs; of an operation, the calls are those of a workflow's operations.
 
 pub mod activity;
+pub mod callback;
 pub mod control;
 pub mod fact;
 pub mod key;

@@ -98,7 +98,9 @@ pub fn messages(execution: &Execution) -> Vec<Subject> {
     if execution.deleted {
         return subjects;
     }
+    let callbacks = callback::owed(execution).map(|(delivery, _)| Subject::Callback(delivery));
     if execution.is_running() {
+        subjects.extend(callbacks);
         let unstarted = execution.children.iter().filter(|(_, child)| !child.is_started());
         subjects.extend(unstarted.map(|(id, _)| Subject::Child(*id)));
         subjects.extend(execution.externals.signals.keys().map(|id| Subject::Signal(*id)));
@@ -127,12 +129,7 @@ pub fn messages(execution: &Execution) -> Vec<Subject> {
     });
     subjects.extend(left.map(|(id, _)| Subject::ChildOfClosed(*id)));
     subjects.extend(execution.parent.report.as_ref().map(|_| Subject::Parent));
-    if callback::are_triggered(execution) {
-        let left =
-            execution.nexus.callbacks.iter().enumerate().filter(|(_, callback)| callback.settled.is_none());
-        subjects
-            .extend(left.map(|(index, callback)| Subject::Callback(index as u32, callback.attempts.made)));
-    }
+    subjects.extend(callbacks);
     subjects
 }
 
@@ -140,6 +137,7 @@ pub fn messages(execution: &Execution) -> Vec<Subject> {
 pub fn due_messages(execution: &Execution, now: Time) -> Vec<Subject> {
     let mut subjects = messages(execution);
     let now = execution.own_time(now);
+    let callbacks = callback::due(callback::owed(execution), now);
     subjects.retain(|subject| {
         let attempts = match subject {
             Subject::NexusStart(id, _) => execution.nexus.operations.get(id).map(|o| &o.start),
@@ -147,9 +145,7 @@ pub fn due_messages(execution: &Execution, now: Time) -> Vec<Subject> {
                 let operation = execution.nexus.operations.get(id);
                 operation.and_then(|operation| operation.cancel.as_ref()).map(|cancel| &cancel.attempts)
             }
-            Subject::Callback(index, _) => {
-                execution.nexus.callbacks.get(*index as usize).map(|callback| &callback.attempts)
-            }
+            Subject::Callback(delivery) => return callbacks.contains(delivery),
             _ => None,
         };
         attempts.is_none_or(|attempts| attempts.next_time <= now)
@@ -288,15 +284,18 @@ fn earliest(execution: &Execution, leader: Option<(&Volatile, Time)>) -> Option<
     if execution.deleted {
         return None;
     }
+    let callbacks = callback::owed(execution).filter_map(|(_, it)| put_off(&it.attempts, leader)).min();
     if !execution.is_running() {
         // What it still has to say keeps it, and wakes it by itself, unless it is put off.
         let kept = execution.retain_until.filter(|_| messages(execution).is_empty());
-        let unsettled = execution.nexus.callbacks.iter().filter(|callback| callback.settled.is_none());
-        let put_off = unsettled.filter_map(|callback| put_off(&callback.attempts, leader)).min();
-        return kept.or_else(|| put_off.filter(|_| callback::are_triggered(execution)));
+        return kept.or(callbacks);
     }
-    let mut due: Vec<Option<Time>> =
-        vec![execution.run_expiration, execution.expiration(), execution.skipping.pending_target()];
+    let mut due: Vec<Option<Time>> = vec![
+        execution.run_expiration,
+        execution.expiration(),
+        execution.skipping.pending_target(),
+        callbacks,
+    ];
     if execution.is_backing_off() {
         due.push(Some(execution.execution_time));
     }

@@ -6,8 +6,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_proto::api::{
-    enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, query::v1::WorkflowQuery,
-    update::v1::Request as UpdateRequest,
+    enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage,
+    history::v1::workflow_execution_options_updated_event_attributes::WorkflowUpdateOptionsUpdate,
+    query::v1::WorkflowQuery, update::v1::Request as UpdateRequest,
 };
 
 use crate::{
@@ -109,6 +110,8 @@ pub struct WaitingUpdate {
     pub noted: bool,
     /// A worker was told of it and has not answered yet.
     pub sent: bool,
+    /// Callbacks of further requests for it. They are written when it is accepted; until then their callers wait.
+    pub attached: Vec<WorkflowUpdateOptionsUpdate>,
 }
 
 #[derive(Clone, Debug)]
@@ -126,7 +129,7 @@ pub struct UpdateWaiter {
 impl WaitingUpdate {
     pub fn noted(id: &str, update: &AdmittedUpdate) -> WaitingUpdate {
         let (id, request) = (id.to_owned(), update.request.clone());
-        WaitingUpdate { id, request, admitted: update.time, noted: true, sent: false }
+        WaitingUpdate { id, request, admitted: update.time, noted: true, sent: false, attached: Vec::new() }
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
         message::{self, Outcome},
         reply::Reply,
         standalone::{
-            self, Kind, StandaloneKey, activity, control,
+            self, Kind, StandaloneKey, activity, callback, control,
             fact::{StandaloneChange, StandaloneFact},
             operation,
             request::{StandaloneRequest, Until},
@@ -201,8 +201,10 @@ impl Actor for Standalone {
                 }
                 Kind::Operation => operation::owed(&run.state, now),
             };
-            let owed = call.iter().map(|message| message.subject).collect();
-            for message in run.outgoing.messages(owed, now, |_| call.take()) {
+            let mut owed = callback::due(&run.state, now);
+            owed.extend(call.as_ref().map(|message| message.subject));
+            let compose = |subject| callback::compose(&run.state, subject).or_else(|| call.take());
+            for message in run.outgoing.messages(owed, now, compose) {
                 proposer.say(Output::Send(Box::new(message)));
             }
         }
@@ -410,6 +412,10 @@ fn decide(turn: &mut Turn<'_>, request: &StandaloneRequest) -> Result<Reply, Rej
         StandaloneRequest::UpdateActivityOptions(request) => activity::update_options(turn, request),
         StandaloneRequest::OperationCalled { call, outcome, .. } => {
             operation::called(turn, *call, outcome);
+            Ok(Reply::Done)
+        }
+        StandaloneRequest::CallbackDelivered { delivery, outcome, .. } => {
+            callback::told(turn, *delivery, outcome);
             Ok(Reply::Done)
         }
         StandaloneRequest::CompleteOperation { completion, by_run, from_namespace, .. } => {

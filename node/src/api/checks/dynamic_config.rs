@@ -93,6 +93,10 @@ pub struct ApiLimits {
     pub workflow_pause: bool,
     /// `frontend.WorkflowTimeSkippingEnabled`
     pub time_skipping: bool,
+    /// `history.enableUpdateCallbacks`. On by default: the real server's default takes a callback and never calls it.
+    pub update_callbacks: bool,
+    /// `activity.enableCallbacks`
+    pub activity_callbacks: bool,
 }
 
 impl Default for ApiLimits {
@@ -130,6 +134,8 @@ impl Default for ApiLimits {
             standalone_nexus_operations: false,
             workflow_pause: false,
             time_skipping: false,
+            update_callbacks: true,
+            activity_callbacks: false,
         }
     }
 }
@@ -379,6 +385,8 @@ settings! {
     "component.nexusoperations.limit.operation.concurrency" => limits.pending_nexus_operations_max: count,
     "component.nexusoperations.limit.header.size" => limits.nexus_header_bytes_max: count,
     "callback.maxPerExecution" => limits.callbacks_max: count,
+    "history.enableUpdateCallbacks" => api.update_callbacks: switch,
+    "activity.enableCallbacks" => api.activity_callbacks: switch,
     "frontend.searchAttributesNumberOfKeysLimit" => limits.search_attribute_keys_max: count,
     "frontend.searchAttributesSizeOfValueLimit" => limits.search_attribute_value_bytes_max: count,
     "frontend.searchAttributesTotalSizeLimit" => limits.search_attributes_bytes_max: count,

@@ -11,6 +11,7 @@ use everlog_engine::{
         standalone::{
             Kind, Standalone, StandaloneKey,
             activity::{self, Shown},
+            callback,
             request::{Asked, StandaloneRequest, Until},
         },
     },
@@ -35,6 +36,7 @@ use crate::api::{
     call::{Answer, Scope, encode},
     checks::{search_attributes, validate},
     methods::{
+        callbacks,
         standalone::{
             SeenToken, ask_at_home, check_asked, check_length, check_metadata, check_named, check_run_id,
             name_request, patience_ms, tell,
@@ -100,16 +102,15 @@ fn prepare_start(scope: &Scope, request: &mut StartActivityExecutionRequest) -> 
         ));
     }
     search_attributes::check_new(scope, &mut request.search_attributes)?;
-    if !request.completion_callbacks.is_empty() {
-        return Err(Status::invalid_argument("completion callbacks are not enabled for this namespace"));
-    }
+    let api = scope.call.shared.api(&scope.namespace.name);
+    callbacks::prepare(scope, &mut request.completion_callbacks, api.activity_callbacks)?;
     if ActivityIdReusePolicy::try_from(request.id_reuse_policy).is_err() {
         return Err(invalid(format!("unsupported ID reuse policy: {}", request.id_reuse_policy)));
     }
     if ActivityIdConflictPolicy::try_from(request.id_conflict_policy).is_err() {
         return Err(invalid(format!("unsupported ID conflict policy: {}", request.id_conflict_policy)));
     }
-    validate::links(&request.links, scope.call.shared.api(&scope.namespace.name))
+    validate::links(&request.links, api)
 }
 
 pub(crate) async fn describe(scope: Scope, request: DescribeActivityExecutionRequest) -> Answer {
@@ -155,7 +156,7 @@ fn description(
         input: input.map(|input| input.0),
         outcome: activity::outcome(state).filter(|_| request.include_outcome),
         long_poll_token: SeenToken::of(state, now).encode(),
-        ..Default::default()
+        callbacks: callback::infos(state, now),
     }
 }
 

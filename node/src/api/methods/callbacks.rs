@@ -1,4 +1,4 @@
-//! Whom a start may ask to be told of the workflow's end.
+//! Whom a request may ask to be told of the end of a workflow, an update or an activity.
 
 use everlog_engine::{
     base::{access::Role, limits::Limits},
@@ -14,9 +14,18 @@ const URL_BYTES_MAX: usize = 1000;
 /// `frontend.callbackHeaderMaxLength`
 const HEADER_BYTES_MAX: usize = 8 << 10;
 
+/// Checks callbacks, and their caller's right to them. The names of their headers get small letters.
+pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: bool) -> Result<(), Status> {
+    if !is_enabled && !callbacks.is_empty() {
+        return refused("completion callbacks are not enabled for this namespace");
+    }
+    check(callbacks, &scope.limits)?;
+    authorize(scope, callbacks)
+}
+
 /// A callback completes an operation, and whoever reads that operation can write its token. So a token that the cluster
 /// has not signed for a handler needs `write` in the operation's namespace.
-pub(crate) fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
+fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
     let (caller, shared) = (&scope.call.caller, &scope.call.shared);
     for callback in callbacks {
         let Some(callback::Variant::Nexus(nexus)) = &callback.variant else { continue };
@@ -32,7 +41,7 @@ pub(crate) fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Sta
 
 /// Callbacks are few, and lead to this cluster: no address is configured that one might go to, which is also the
 /// real server's default.
-pub(crate) fn check(callbacks: &mut [Callback], limits: &Limits) -> Result<(), Status> {
+fn check(callbacks: &mut [Callback], limits: &Limits) -> Result<(), Status> {
     let most = limits.callbacks_max;
     if callbacks.len() > most {
         return refused(format!("cannot attach more than {most} callbacks to an execution"));

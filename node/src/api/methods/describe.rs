@@ -10,7 +10,7 @@ use everlog_engine::{
     runs::{
         decide::activity::pending_info,
         execution::{Child, Execution, Pause, WorkflowTask},
-        nexus::callback::are_triggered,
+        nexus::callback::is_triggered,
         reply::{Reply, StateReply},
         request::Request,
         versioning,
@@ -69,7 +69,7 @@ fn description(state: &StateReply, now: Time) -> DescribeWorkflowExecutionRespon
             .nexus
             .callbacks
             .iter()
-            .map(|callback| callback.info(are_triggered(execution), now))
+            .map(|callback| callback.info(is_triggered(execution, callback), now))
             .collect(),
         pending_nexus_operations: execution
             .nexus

@@ -243,6 +243,7 @@ fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceRespo
                 standalone_activity_start_delay: settings.api.standalone_activities,
                 standalone_activity_operator_commands: settings.api.standalone_activities,
                 standalone_nexus_operation: settings.api.standalone_nexus_operations,
+                workflow_update_callbacks: settings.api.update_callbacks,
                 workflow_pause: settings.api.workflow_pause,
                 ..Capabilities::default()
             }),

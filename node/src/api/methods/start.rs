@@ -124,8 +124,7 @@ pub(crate) fn prepare_start(
     }
     search_attributes::check_new(scope, &mut request.search_attributes)?;
     validate::priority(request.priority.as_ref())?;
-    callbacks::check(&mut request.completion_callbacks, limits)?;
-    callbacks::authorize(scope, &request.completion_callbacks)?;
+    callbacks::prepare(scope, &mut request.completion_callbacks, true)?;
     validate::links(&request.links, api)?;
     // What a callback tells of is not told twice.
     let told = request.completion_callbacks.iter().flat_map(|callback| &callback.links);

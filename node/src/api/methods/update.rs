@@ -36,7 +36,9 @@ use crate::api::{
     backend::{CallError, Order},
     call::{Answer, Scope, encode},
     checks::validate,
-    methods::{events::read_page, history::ANSWERED_BEFORE, start::request_link, workflow::unexpected},
+    methods::{
+        callbacks, events::read_page, history::ANSWERED_BEFORE, start::request_link, workflow::unexpected,
+    },
     status,
 };
 
@@ -108,7 +110,12 @@ pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionReques
         Some(_) => {}
     }
     validate::request_id(&body.request_id, &scope.limits)?;
-    validate::links(&body.links, scope.call.shared.api(&scope.namespace.name))?;
+    let api = scope.call.shared.api(&scope.namespace.name);
+    validate::links(&body.links, api)?;
+    if body.request_id.is_empty() && !body.completion_callbacks.is_empty() {
+        return invalid("invalid *update.Request: request_id is required when completion_callbacks are set");
+    }
+    callbacks::prepare(scope, &mut body.completion_callbacks, api.update_callbacks)?;
     let policy = request.wait_policy.get_or_insert_default();
     match policy.lifecycle_stage() {
         Stage::Admitted => Err(status::permission_denied(

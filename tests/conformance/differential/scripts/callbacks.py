@@ -70,6 +70,12 @@ def delivered(t, name=HANDLER, count=1):
     t.until(lambda: sum(c.state == SUCCEEDED for c in callbacks(t, name)) == count, "the callback to be delivered")
 
 
+def in_any_order(t):
+    """Several callbacks overtake each other, so the caller's final history is left out."""
+    t.terminate()
+    t.runs = {key: None for key in t.runs if key[1] != t.id}
+
+
 @script
 def completed(t):
     """A workflow's result is the operation's."""

@@ -185,6 +185,7 @@ fn inherited(turn: &Turn<'_>) -> WorkflowExecutionStartedEventAttributes {
             .nexus
             .callbacks
             .iter()
+            .filter(|callback| callback.update.is_none())
             .map(|callback| callback.callback.0.clone())
             .collect(),
         parent_workflow_namespace: old.start.parent_workflow_namespace.clone(),

@@ -415,14 +415,17 @@ fn plain(links: &[Proto<Link>]) -> Vec<Link> {
     links.iter().map(|link| link.0.clone()).collect()
 }
 
-/// A link of a workflow, which leaves out its own namespace's name.
+/// A link of a workflow or an activity, which leaves out its own namespace's name.
 pub fn with_namespace(link: &Link, namespace: &str) -> Link {
-    use everlog_proto::api::common::v1::link::Variant;
+    use everlog_proto::api::common::v1::link::{Activity, Variant, WorkflowEvent};
     let mut link = link.clone();
-    if let Some(Variant::WorkflowEvent(event)) = &mut link.variant
-        && event.namespace.is_empty()
+    if let Some(
+        Variant::WorkflowEvent(WorkflowEvent { namespace: name, .. })
+        | Variant::Activity(Activity { namespace: name, .. }),
+    ) = &mut link.variant
+        && name.is_empty()
     {
-        event.namespace = namespace.to_owned();
+        *name = namespace.to_owned();
     }
     link
 }

@@ -6,6 +6,7 @@
 //! than a moment, or anything else is written of the run, the state notes it too, so that the next leader
 //! brings it to a worker though its caller be gone.
 
+mod callbacks;
 mod messages;
 #[cfg(test)]
 mod stories;
@@ -86,15 +87,17 @@ fn admit(turn: &mut Turn<'_>, request: &UpdateRequest) -> Result<(), Reject> {
         return Err(Reject::closing());
     }
     if is_known(turn, id) && !(planted::is(Bug::UpdateAskedTwice) && waiting(turn, id).is_none()) {
-        return Ok(());
+        return callbacks::attach(turn, request);
     }
     check_room(turn, request)?;
+    callbacks::check_room(turn, request)?;
     turn.volatile.updates.push(WaitingUpdate {
         id: id.to_owned(),
         request: Some(Proto(request.clone()).into()),
         admitted: turn.now(),
         noted: false,
         sent: false,
+        attached: Vec::new(),
     });
     Ok(())
 }
@@ -261,7 +264,7 @@ fn task_failing() -> Reject {
 }
 
 /// What a client is told of an update that was accepted and will never be completed.
-fn abandoned() -> Failure {
+pub fn abandoned() -> Failure {
     let message = "Workflow Update failed because the Workflow completed before the Update completed.";
     messages::server_failure(message, "AcceptedUpdateCompletedWorkflow")
 }

@@ -7,7 +7,7 @@ use everlog_proto::api::{
 
 use crate::{
     base::{codec::Proto, shared::Shared, time::Time},
-    runs::execution::Execution,
+    runs::{execution::Execution, nexus::callback::Callback},
 };
 
 pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) {
@@ -44,9 +44,10 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     if !goes_on && execution.start.parent_workflow_execution.is_some() {
         execution.parent.report = Some(Proto(event.clone()).into());
     }
-    if execution.new_run_id.is_empty() && !execution.nexus.callbacks.is_empty() {
+    let is_of_workflow = |callback: &Callback| callback.update.is_none();
+    if execution.new_run_id.is_empty() && execution.nexus.callbacks.iter().any(is_of_workflow) {
         execution.nexus.end = Some(Proto(event.clone()).into());
-        for callback in execution.nexus.callbacks.iter_mut() {
+        for callback in execution.nexus.callbacks.iter_mut().filter(|callback| is_of_workflow(callback)) {
             callback.attempts.next_time = at;
         }
     }

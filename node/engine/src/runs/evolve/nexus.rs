@@ -1,4 +1,4 @@
-//! Nexus operations of the workflow, and callbacks to those who began it.
+//! Nexus operations of the workflow.
 
 use everlog_proto::api::{
     enums::v1::EventType,
@@ -120,27 +120,6 @@ pub(super) fn cancel_failed(
     change_cancel(execution, scheduled_event_id, |cancel| {
         cancel.attempts.fail(at, failure.cloned(), next_time);
     });
-}
-
-pub(super) fn callback_tried(
-    execution: &mut Execution,
-    index: u32,
-    at: Time,
-    failure: Option<&Proto<Failure>>,
-    next_time: Time,
-    settled: Option<Settled>,
-) {
-    let nexus = &mut *execution.nexus;
-    if let Some(callback) = nexus.callbacks.get_mut(index as usize) {
-        match settled {
-            Some(Settled::Succeeded) => callback.attempts.succeed(at),
-            _ => callback.attempts.fail(at, failure.cloned(), next_time),
-        }
-        callback.settled = settled;
-    }
-    if nexus.callbacks.iter().all(|callback| callback.settled.is_some()) {
-        nexus.end = None;
-    }
 }
 
 /// Changes an operation if it is pending.

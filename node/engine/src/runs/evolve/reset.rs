@@ -2,7 +2,7 @@
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 
-use super::pause;
+use super::{callback, pause};
 use crate::{
     base::time::{Time, set_duration},
     runs::execution::{Copied, Execution, MadeByReset},
@@ -21,6 +21,7 @@ pub(super) fn made(execution: &mut Execution, copied: &[Copied], request_id: &st
     execution.status = WorkflowExecutionStatus::Running as i32;
     execution.pauses.workflow = None;
     pause::note(execution);
+    callback::forget_ended_updates(execution);
     let backoff = execution.execution_time.since(execution.start_time);
     execution.start_time = now;
     execution.execution_time = now + backoff;

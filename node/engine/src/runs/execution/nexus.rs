@@ -6,8 +6,11 @@ use everlog_proto::api::history::v1::HistoryEvent;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{codec::Proto, shared::Shared},
-    runs::nexus::{NexusOperation, callback::Callback},
+    base::{codec::Proto, shared::Shared, time::Time},
+    runs::nexus::{
+        NexusOperation,
+        callback::{Callback, End},
+    },
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -16,8 +19,10 @@ pub struct Nexus {
     pub operations: BTreeMap<i64, Shared<NexusOperation>>,
     /// Operations that went on by themselves and have ended: who tells of it again is not refused.
     pub ended: BTreeSet<i64>,
-    /// Who is to be told of the workflow's end.
+    /// Who is to be told of the workflow's end, or of an update's.
     pub callbacks: Vec<Callback>,
     /// The event that closed the run, if no other follows, until all callbacks have been told.
     pub end: Option<Shared<Proto<HistoryEvent>>>,
+    /// When and how updates ended, until all their callbacks have been told.
+    pub update_ends: BTreeMap<u32, Shared<(Time, End)>>,
 }

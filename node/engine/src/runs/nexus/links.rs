@@ -1,4 +1,4 @@
-//! Links to workflows' events, and to operations, as URLs, which is how Nexus carries them.
+//! Links to workflows' events, to activities and to operations as URLs, which is how Nexus carries them.
 
 use everlog_proto::api::{
     common::v1::{
@@ -16,6 +16,9 @@ pub const WORKFLOW_EVENT: &str = "temporal.api.common.v1.Link.WorkflowEvent";
 
 /// The type of links that lead to an operation that runs on its own.
 const NEXUS_OPERATION: &str = "temporal.api.common.v1.Link.NexusOperation";
+
+/// The type of links that lead to a standalone activity.
+const ACTIVITY: &str = "temporal.api.common.v1.Link.Activity";
 
 /// What tells a handler who calls: the event that scheduled the operation, or the operation itself. The
 /// namespace is meant by its name.
@@ -43,13 +46,20 @@ pub fn event_url(namespace: &str, workflow_id: &str, run_id: &str, event_id: i64
 
 /// A link of Nexus's as one of ours. Links that lead anywhere else are nothing to us.
 pub fn from_nexus(link: &NexusLink) -> Option<Link> {
-    if link.r#type != WORKFLOW_EVENT {
-        return None;
-    }
     let rest = link.url.strip_prefix("temporal://")?;
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let parts: Vec<&str> = path.split('/').collect();
-    let ["", "namespaces", namespace, "workflows", workflow_id, run_id, "history"] = parts[..] else {
+    if let (ACTIVITY, ["", "namespaces", namespace, "activities", id, run_id, "details"]) =
+        (&*link.r#type, &parts[..])
+    {
+        let (namespace, activity_id, run_id) = (unescaped(namespace)?, unescaped(id)?, unescaped(run_id)?);
+        return Some(Link {
+            variant: Some(link::Variant::Activity(link::Activity { namespace, activity_id, run_id })),
+        });
+    }
+    let (WORKFLOW_EVENT, ["", "namespaces", namespace, "workflows", workflow_id, run_id, "history"]) =
+        (&*link.r#type, &parts[..])
+    else {
         return None;
     };
     let value = |name: &str| {

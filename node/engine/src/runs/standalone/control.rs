@@ -7,7 +7,7 @@ use everlog_proto::api::{
 };
 
 use super::{
-    activity,
+    activity, callback,
     fact::StandaloneFact,
     key::Kind,
     operation,
@@ -109,7 +109,9 @@ pub fn delete(turn: &mut Turn<'_>) -> Reply {
 pub fn wake(turn: &mut Turn<'_>) {
     let now = turn.stamp.now;
     if !turn.state.is_running() {
-        if turn.state.retain_until.is_some_and(|until| until <= now) {
+        if turn.state.retain_until.is_some_and(|until| until <= now)
+            && callback::owed(&turn.state).next().is_none()
+        {
             delete(turn);
         }
         return;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use everlog_proto::api::{
     activity::v1::ActivityOptions,
-    common::v1::{Link, Payloads},
+    common::v1::{Callback as ApiCallback, Link, Payloads},
     failure::v1::Failure,
     history::v1::{ActivityTaskScheduledEventAttributes, NexusOperationScheduledEventAttributes},
 };
@@ -21,7 +21,10 @@ use crate::{
     base::{codec::Proto, shared::Shared, time::Time},
     runs::{
         execution::{Activity, ActivityStart, Pause},
-        nexus::{Attempts, NexusCancel, NexusOperation, Settled},
+        nexus::{
+            Attempts, NexusCancel, NexusOperation, Settled,
+            callback::{Callback, Tried},
+        },
     },
     semaphore::Claim,
 };
@@ -39,6 +42,12 @@ pub enum StandaloneFact {
     Deleted,
     Activity(ActivityFact),
     Operation(OperationFact),
+    CallbacksAttached {
+        request_id: String,
+        at: Time,
+        callbacks: Vec<Proto<ApiCallback>>,
+    },
+    CallbackTried(Box<Tried>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -205,6 +214,16 @@ pub fn evolve(state: &mut Standalone, fact: &StandaloneFact) {
             state.outcome = Some(closing.outcome.clone().into());
             state.terminate_request_id = closing.terminate_request_id.clone();
             state.retain_until = Some(closing.retain_until);
+            state.callbacks.iter_mut().for_each(|callback| callback.attempts.next_time = closing.at);
+        }
+        StandaloneFact::CallbacksAttached { request_id, at, callbacks } => {
+            let new = callbacks.iter().map(|callback| Callback::new(callback.0.clone(), *at));
+            state.callbacks.extend(new.map(|new| Callback { request_id: request_id.clone(), ..new }));
+        }
+        StandaloneFact::CallbackTried(tried) => {
+            if let Some(callback) = state.callbacks.get_mut(tried.index as usize) {
+                callback.note(tried);
+            }
         }
         StandaloneFact::Deleted => state.deleted = true,
         StandaloneFact::Activity(fact) => {

@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::{key::Kind, state::Status};
 use crate::{
     base::{codec::Proto, reject::Reject, token::TaskToken},
-    runs::nexus::{self, Owed, callback::Completion},
+    runs::nexus::{
+        self, Owed,
+        callback::{Completion, Delivery},
+    },
     semaphore::{Ticket, Verb},
 };
 
@@ -82,6 +85,12 @@ pub enum StandaloneRequest {
         completion: Box<Completion>,
         by_run: String,
         from_namespace: String,
+    },
+    /// What came of an attempt to deliver a callback of an activity.
+    CallbackDelivered {
+        run_id: String,
+        delivery: Delivery,
+        outcome: Box<nexus::Outcome>,
     },
 }
 
@@ -158,6 +167,7 @@ impl StandaloneRequest {
             StandaloneRequest::Delete { run_id }
             | StandaloneRequest::Read { run_id }
             | StandaloneRequest::Watch { run_id, .. }
+            | StandaloneRequest::CallbackDelivered { run_id, .. }
             | StandaloneRequest::OperationCalled { run_id, .. }
             | StandaloneRequest::CompleteOperation { run_id, .. } => run_id,
             StandaloneRequest::TakeActivity(take) => &take.run_id,
@@ -197,6 +207,7 @@ impl StandaloneRequest {
             StandaloneRequest::StartOperation { .. } => "start_operation",
             StandaloneRequest::OperationCalled { .. } => "operation_called",
             StandaloneRequest::CompleteOperation { .. } => "complete_operation",
+            StandaloneRequest::CallbackDelivered { .. } => "callback_delivered",
         }
     }
 }

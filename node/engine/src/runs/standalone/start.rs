@@ -1,7 +1,7 @@
 //! Whose the id is: a start meets what runs, or has run, under the same id.
 
 use everlog_proto::api::{
-    common::v1::Link,
+    common::v1::{Callback, Link},
     enums::v1::{
         ActivityIdConflictPolicy, ActivityIdReusePolicy, NexusOperationIdConflictPolicy,
         NexusOperationIdReusePolicy,
@@ -9,6 +9,7 @@ use everlog_proto::api::{
 };
 
 use super::{
+    callback,
     fact::{Creation, StandaloneFact},
     key::StandaloneKey,
     state::{Standalone, Status},
@@ -73,6 +74,9 @@ pub struct Start<'s> {
     pub policies: Policies,
     /// Links that are to be kept with a run that is used instead.
     pub attached_links: &'s [Link],
+    /// Callbacks of a new run, and whether a run that is used instead gets them.
+    pub callbacks: &'s [Callback],
+    pub attaches_callbacks: bool,
 }
 
 /// What a start led to.
@@ -96,20 +100,23 @@ pub fn start<'a>(
             turn,
             reply: Reply::StandaloneStarted { run_id: current.run_id().to_owned(), started: false },
         };
-        if current.create_request_id == start.request_id {
+        let has_attached = current.callbacks.iter().any(|callback| callback.request_id == start.request_id);
+        if current.create_request_id == start.request_id || has_attached {
             return Ok(existing(None));
         }
         if current.is_running() && start.policies.uses_existing {
             let known = current.links.iter().any(|(request_id, _)| request_id == start.request_id);
-            if known || start.attached_links.is_empty() {
-                return Ok(existing(None));
-            }
             let mut turn = Turn::new(stamp, current.clone());
-            turn.fact(StandaloneFact::LinksAttached {
-                request_id: start.request_id.to_owned(),
-                links: start.attached_links.iter().cloned().map(Proto).collect(),
-            });
-            return Ok(existing(Some(turn)));
+            if start.attaches_callbacks {
+                callback::attach(&mut turn, start.request_id, start.callbacks)?;
+            }
+            if !known && !start.attached_links.is_empty() {
+                turn.fact(StandaloneFact::LinksAttached {
+                    request_id: start.request_id.to_owned(),
+                    links: start.attached_links.iter().cloned().map(Proto).collect(),
+                });
+            }
+            return Ok(existing((!turn.facts.is_empty()).then_some(turn)));
         }
         let allowed = !current.is_running()
             && match start.policies.reuse {
@@ -128,5 +135,6 @@ pub fn start<'a>(
     let run_id = stamp.uuid();
     let mut turn = Turn::new(stamp, Standalone::fresh(key.run(&run_id)));
     turn.fact(StandaloneFact::Created(Box::new(create())));
+    callback::attach(&mut turn, start.request_id, start.callbacks)?;
     Ok(Started { turn: Some(turn), reply: Reply::StandaloneStarted { run_id, started: true } })
 }

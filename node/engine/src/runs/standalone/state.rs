@@ -10,7 +10,7 @@ use everlog_proto::api::{
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::{activity, key::StandaloneRun, operation};
+use super::{activity, callback, key::StandaloneRun, operation};
 use crate::{
     base::{
         codec::{self, CodecError, Proto},
@@ -19,7 +19,10 @@ use crate::{
         shared::Shared,
         time::Time,
     },
-    runs::{execution::Activity, nexus::NexusOperation},
+    runs::{
+        execution::Activity,
+        nexus::{NexusOperation, callback::Callback},
+    },
     semaphore::{Claim, Stage},
 };
 
@@ -48,6 +51,8 @@ pub struct Standalone {
     pub terminate_request_id: String,
     pub outcome: Option<Shared<Outcome>>,
     pub body: Body,
+    /// Who is to be told of an activity's end.
+    pub callbacks: Vec<Callback>,
 }
 
 /// What the start said and nothing changes.
@@ -164,6 +169,7 @@ impl Standalone {
             terminate_request_id: String::new(),
             outcome: None,
             body: Body::None,
+            callbacks: Vec::new(),
         }
     }
 
@@ -239,7 +245,7 @@ impl Standalone {
             Body::Activity(body) => activity::dispatch_time(body).filter(|_| !self.is_queued()),
             Body::Operation(body) => body.operation.owed().map(|(_, at)| at),
         };
-        self.is_running() && owed.is_some_and(|at| at <= now)
+        self.is_running() && owed.is_some_and(|at| at <= now) || !callback::due(self, now).is_empty()
     }
 
     /// Whether it sleeps until a semaphore has a slot for it.
@@ -252,7 +258,12 @@ impl Standalone {
             return None;
         }
         if !self.is_running() {
-            return self.retain_until;
+            // Callbacks that it has yet to deliver keep it.
+            let mut times = callback::owed(self).map(|(_, callback)| callback.attempts.next_time).peekable();
+            return match times.peek() {
+                None => self.retain_until,
+                Some(_) => times.filter(|at| offered_until.is_none_or(|now| *at > now)).min(),
+            };
         }
         let (next, deadline) = match &self.body {
             Body::None => return None,

@@ -241,6 +241,34 @@ fn asked(request_id: &str) -> Asked {
 }
 
 #[test]
+fn a_callback_is_owed_through_failures_and_leaders_until_the_retention_ends() {
+    use crate::runs::{message::Subject, nexus::Outcome};
+    let mut world = World::new();
+    let run_id = world.start("one", |request| request.completion_callbacks = vec![Default::default()]);
+    let task = world.take();
+    assert!(world.sent.is_empty());
+    world.complete(&task).unwrap();
+    let fails = |world: &mut World, made| {
+        let Some(Subject::ActivityCallback(delivery)) = world.sent.pop().map(|sent| sent.subject) else {
+            panic!("attempt {made} is not made");
+        };
+        assert_eq!(delivery.made, made);
+        let outcome = Box::new(Outcome::Error { failure: Box::default(), retryable: true });
+        world
+            .ask(StandaloneRequest::CallbackDelivered { run_id: run_id.clone(), delivery, outcome })
+            .unwrap();
+    };
+    world.lead();
+    fails(&mut world, 0);
+    world.lead();
+    assert!(world.sent.is_empty(), "it backs off");
+    world.pass(Limits::default().retention + Duration::from_secs(1));
+    fails(&mut world, 1);
+    world.pass(Duration::from_secs(1));
+    assert!(world.ask(StandaloneRequest::Read { run_id }).is_err(), "it is deleted");
+}
+
+#[test]
 fn a_start_and_a_completion_cost_an_entry_each() {
     let mut world = World::new();
     world.start("one", |_| {});

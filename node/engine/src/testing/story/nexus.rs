@@ -80,7 +80,8 @@ impl Story {
         self.request(id, delivered)
     }
 
-    fn handle_by_workflow(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {
+    /// The request id and the callback of a workflow's latest call.
+    pub(super) fn callback_of(&self, id: &str) -> Result<(String, Vec<Callback>), Reject> {
         let message = self.latest_call(id)?;
         let Body::NexusCall(call) = &message.body else { return Err(Reject::Internal("no call".into())) };
         let CallOf::Start { callback, request_id, .. } = &call.what else {
@@ -90,11 +91,16 @@ impl Story {
             url: SYSTEM_URL.into(),
             header: [(TOKEN_HEADER.to_owned(), callback.encode())].into(),
         };
+        let callback = Callback { variant: Some(callback::Variant::Nexus(nexus)), ..Callback::default() };
+        Ok((request_id.clone(), vec![callback]))
+    }
+
+    fn handle_by_workflow(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {
+        let (request_id, callbacks) = self.callback_of(id)?;
         let handler = words[1];
         let mut request = start_request(handler, &words[1..]);
-        request.request_id = word(words, "request").unwrap_or(request_id).to_owned();
-        request.completion_callbacks =
-            vec![Callback { variant: Some(callback::Variant::Nexus(nexus)), ..Callback::default() }];
+        request.request_id = word(words, "request").unwrap_or(&request_id).to_owned();
+        request.completion_callbacks = callbacks;
         if let Some(options) = &mut request.on_conflict_options {
             options.attach_completion_callbacks = true;
         }

@@ -43,10 +43,15 @@ impl Story {
             Some("any") => Stage::Unspecified,
             _ => Stage::Completed,
         };
+        let mut request = body(name, word(words, "size"));
+        // `for=order`: the update carries out the latest operation of that workflow.
+        if let Some(caller) = word(words, "for") {
+            (request.request_id, request.completion_callbacks) = self.callback_of(caller)?;
+        }
         let update = Box::new(UpdateWorkflowExecutionRequest {
             workflow_execution: Some(WorkflowExecution { workflow_id: id.into(), run_id: String::new() }),
             wait_policy: Some(everlog_proto::api::update::v1::WaitPolicy { lifecycle_stage: stage as i32 }),
-            request: Some(body(name, word(words, "size"))),
+            request: Some(request),
             ..Default::default()
         });
         let request = match verb {

@@ -418,3 +418,96 @@ fn an_endpoint_that_is_not_there_is_a_bad_command() {
         "#]],
     );
 }
+
+/// With an update of `pack` that carries the operation out, and is accepted.
+const ACCEPTED: &str = "
+    answer order started=token
+    start  pack
+    send-update pack change for=order stage=accepted
+    take   pack
+    finish pack accept=change
+";
+
+/// How the operations of all workflows have ended, and how many callbacks were attached by events.
+fn ends(story: &str) -> String {
+    let mut told = crate::testing::Story::new(Default::default());
+    let lines = SCHEDULED.lines().chain(story.lines()).map(str::trim);
+    lines.filter(|line| !line.is_empty()).for_each(|line| told.tell(line));
+    let text = told.end();
+    let words = ["NexusOperationCompleted", "NexusOperationFailed", "OptionsUpdated", "! "];
+    let kept = text.lines().filter(|line| words.iter().any(|word| line.contains(word)));
+    kept.map(|line| format!("{line}\n")).collect()
+}
+
+#[test]
+fn an_update_ends_its_operation_once_whatever_is_lost() {
+    let lost =
+        "signal pack go \n take pack \n deaf \n finish pack respond=change,packed \n hearing \n new-leader";
+    expect![[r#"
+        8 NexusOperationCompleted 5 "packed"
+    "#]]
+    .assert_eq(&ends(&format!("{ACCEPTED}{lost} \n wait 5s \n terminate pack")));
+}
+
+#[test]
+fn an_update_that_its_run_leaves_behind_fails_its_operation() {
+    expect![[r#"
+        8 NexusOperationFailed 5 "Workflow Update failed because the Workflow completed before the Update completed."
+    "#]].assert_eq(&ends(&format!("{ACCEPTED} terminate pack")));
+}
+
+#[test]
+fn each_request_for_an_update_leaves_its_callback_once() {
+    let story = "
+        start  other
+        take   other
+        finish other operation=ship
+        start  pack
+        send-update pack change for=order
+        send-update pack change for=other
+        send-update pack change for=other
+        send-update pack change for=order
+        take   pack
+        finish pack accept=change
+        send-update pack change for=other
+        signal pack go
+        take   pack
+        finish pack respond=change,packed
+    ";
+    expect![[r#"
+        7 NexusOperationCompleted 5 "packed"
+        7 NexusOperationCompleted 5 "packed"
+        6 WorkflowExecutionOptionsUpdated
+    "#]]
+    .assert_eq(&ends(story));
+}
+
+#[test]
+fn a_reset_hands_an_update_on_with_its_callback() {
+    let reset = format!("{ACCEPTED} reset pack 4 \n take pack \n");
+    assert_eq!(ends(&reset), "");
+    expect![[r#"
+        8 NexusOperationCompleted 5 "again"
+    "#]]
+    .assert_eq(&ends(&format!("{reset} finish pack accept=change respond=change,again")));
+    expect![[r#"
+        8 NexusOperationFailed 5 "no"
+    "#]]
+    .assert_eq(&ends(&format!("{reset} finish pack reject=change,no")));
+}
+
+/// The system's endpoint repeats a request whose answer it has lost.
+#[test]
+fn a_repeated_signal_with_start_does_not_terminate_its_own_run() {
+    let request = "signal-with-start pack go request=r conflict=terminate\n";
+    check(
+        &request.repeat(2),
+        expect![[r#"
+        ! signal-with-start pack go request=r conflict=terminate: not started anew
+        1 WorkflowExecutionStarted
+        2 WorkflowExecutionSignaled signal
+        3 WorkflowTaskScheduled on q
+        todo: workflow task on q
+    "#]],
+    );
+}

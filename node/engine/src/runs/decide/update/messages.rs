@@ -18,7 +18,7 @@ use everlog_proto::api::{
 };
 use prost::Message as _;
 
-use super::{check_total, forget_note, wait, waiting};
+use super::{callbacks, check_total, forget_note, wait, waiting};
 use crate::{
     base::codec::Proto,
     runs::{decide::BadCommand, turn::Turn, volatile::WaitingUpdate},
@@ -144,7 +144,10 @@ impl<'a> Messages<'a> {
             let text = "invalid *update.Acceptance: accepted_request_sequencing_event_id is not set";
             return Err(BadCommand::new(CAUSE, text));
         }
-        let request = waiting(turn, id).and_then(|update| update.request.clone());
+        let update = waiting(turn, id).map(|update| (update.request.clone(), update.attached.clone()));
+        let (request, attached) = update.unwrap_or_default();
+        let given = request.iter().flat_map(|request| &request.completion_callbacks);
+        let links = given.flat_map(|callback| callback.links.clone()).collect();
         turn.volatile.updates.retain(|update| update.id != id);
         let attributes = WorkflowExecutionUpdateAcceptedEventAttributes {
             protocol_instance_id: id.to_owned(),
@@ -152,7 +155,9 @@ impl<'a> Messages<'a> {
             accepted_request_sequencing_event_id: acceptance.accepted_request_sequencing_event_id,
             accepted_request: request.map(|request| request.0.clone()),
         };
-        turn.event(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(attributes));
+        let attributes = Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(attributes);
+        turn.full_event(turn.now(), attributes, None, links);
+        attached.into_iter().for_each(|options| callbacks::write(turn, options));
         Ok(())
     }
 
@@ -286,13 +291,16 @@ fn resurrect(turn: &mut Turn<'_>, id: &str, said: &Said) -> Result<bool, BadComm
         Said::Rejection(rejection) => rejection.rejected_request.as_ref(),
         _ => None,
     };
+    // Nobody has checked the callbacks that a worker names: a caller that repeats its request attaches its own.
     let Some(request) = request else { return Ok(false) };
+    let request = UpdateRequest { completion_callbacks: Vec::new(), ..request.clone() };
     turn.volatile.updates.push(WaitingUpdate {
         id: id.to_owned(),
-        request: Some(Proto(request.clone()).into()),
+        request: Some(Proto(request).into()),
         admitted: turn.now(),
         noted: false,
         sent: false,
+        attached: Vec::new(),
     });
     Ok(true)
 }
@@ -303,6 +311,7 @@ fn reject(turn: &mut Turn<'_>, id: &str, failure: Failure) {
     if let Some(update) = update {
         forget_note(turn, &update);
     }
+    callbacks::rejected(turn, id, &failure);
     wait::answer_with(turn, id, &Ok(Outcome { value: Some(outcome::Value::Failure(failure)) }));
 }
 

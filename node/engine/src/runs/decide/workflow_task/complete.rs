@@ -189,6 +189,14 @@ fn finish(
         workflow_task: None,
     };
     if turn.execution.is_running() {
+        // Callbacks that an acceptance has attached are no news for the worker.
+        let is_options = |attributes: &Option<Attributes>| {
+            matches!(attributes, Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(_)))
+        };
+        if turn.unseen == 0 && turn.execution.tasks.buffered.iter().all(|event| is_options(&event.attributes))
+        {
+            turn.flush_buffer();
+        }
         let owed = request.force_create_new_workflow_task
             || !turn.execution.tasks.buffered.is_empty()
             || outcome.canceled_unstarted_activity;

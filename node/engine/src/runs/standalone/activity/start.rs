@@ -21,11 +21,13 @@ pub fn start<'a>(
     current: Option<&Standalone>,
     request: &StartActivityExecutionRequest,
 ) -> Result<Started<'a>, Reject> {
-    let attaches = request.on_conflict_options.as_ref().is_some_and(|options| options.attach_links);
+    let on_conflict = request.on_conflict_options.unwrap_or_default();
     let wanted = Start {
         request_id: &request.request_id,
         policies: Policies::of_activity(request.id_reuse_policy(), request.id_conflict_policy()),
-        attached_links: if attaches { &request.links } else { &[] },
+        attached_links: if on_conflict.attach_links { &request.links } else { &[] },
+        callbacks: &request.completion_callbacks,
+        attaches_callbacks: on_conflict.attach_completion_callbacks,
     };
     start::start(stamp, key, current, &wanted, || creation(stamp, request))
 }

@@ -28,6 +28,8 @@ pub fn start<'a>(
         request_id: &request.request_id,
         policies: Policies::of_operation(request.id_reuse_policy(), request.id_conflict_policy()),
         attached_links: &[],
+        callbacks: &[],
+        attaches_callbacks: false,
     };
     start::start(stamp, key, current, &wanted, || creation(stamp, request, endpoint_id))
 }

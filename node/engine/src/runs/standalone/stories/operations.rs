@@ -93,6 +93,7 @@ impl World {
             operation: Some(operation),
             operation_token: "told with the end".into(),
             started: self.now,
+            closed: self.now,
             links: Vec::new(),
             end: End::Succeeded(Some(Proto(payload("out")))),
         };
