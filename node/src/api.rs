@@ -27,6 +27,7 @@ mod testing;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use self::http::Http;
+pub use self::methods::system_endpoint::SystemEndpoint;
 use crate::base::{audit, bounds::OPEN_REQUEST_BYTES_MAX, tls::Remote};
 use auth::{Authenticator, Caller, Need};
 use axum::{
@@ -162,6 +163,10 @@ impl Frontend {
             .add_service(compressed!(reflection().build_v1()?))
             .add_service(compressed!(reflection().build_v1alpha()?));
         Ok(routes.routes())
+    }
+
+    pub fn system_endpoint(&self) -> SystemEndpoint {
+        SystemEndpoint(Arc::downgrade(&self.shared))
     }
 
     /// The API over HTTP with JSON.

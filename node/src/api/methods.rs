@@ -25,6 +25,7 @@ pub(crate) mod schedule;
 pub(crate) mod standalone;
 pub(crate) mod start;
 pub(crate) mod system;
+pub(crate) mod system_endpoint;
 pub(crate) mod task_queue;
 pub(crate) mod test_service;
 pub(crate) mod time_skipping;

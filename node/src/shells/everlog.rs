@@ -194,6 +194,7 @@ impl Application for Everlog {
         let authenticator = Authenticator::new(node.config.auth.as_ref())?;
         let frontend =
             Frontend::new(backend, authenticator, dynamic.clone(), router.work_metrics().api.clone());
+        messenger.install(frontend.system_endpoint());
         Ok(Services {
             api: frontend.routes()?,
             http: frontend.http(),

@@ -3,14 +3,17 @@
 //! Nothing is kept here: the sender's state says what it owes, and its shard asks again for what was not
 //! answered. So a message may be dropped at any point, and is when a node or its leadership goes.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use everlog_engine::{
     base::{codec::Proto, reject::Reject},
     runs::{
         message::{Body, Message, Outcome, Subject},
         nexus::{
-            Outcome as Called,
+            CallOf, Outcome as Called, SYSTEM_ENDPOINT,
             callback::{self, OperationRef},
         },
         reply::Reply,
@@ -25,6 +28,7 @@ use everlog_proto::api::enums::v1::{
 };
 use tokio::sync::Semaphore;
 
+use crate::api::SystemEndpoint;
 use crate::shells::{
     messages::{self, NodeMessage, NodeReply, misfit},
     nexus,
@@ -45,12 +49,19 @@ pub struct Messenger {
     limits: LimitsOf,
     room: Arc<Semaphore>,
     room_for_calls: Arc<Semaphore>,
+    /// The API comes to be after the shards.
+    system: Arc<OnceLock<SystemEndpoint>>,
 }
 
 impl Messenger {
     pub fn new(router: Router, limits: LimitsOf) -> Messenger {
         let room = Arc::new(Semaphore::new(UNDER_WAY_MAX));
-        Messenger { router, limits, room, room_for_calls: Arc::new(Semaphore::new(CALLS_UNDER_WAY_MAX)) }
+        let room_for_calls = Arc::new(Semaphore::new(CALLS_UNDER_WAY_MAX));
+        Messenger { router, limits, room, room_for_calls, system: Arc::default() }
+    }
+
+    pub fn install(&self, system: SystemEndpoint) {
+        self.system.get_or_init(|| system);
     }
 
     /// Takes a message to its receiver, what became of it back to its sender, and goes on with what follows.
@@ -117,6 +128,17 @@ impl Messenger {
     /// What is for nobody of this cluster goes out of it; the answer may take a while.
     async fn tell_stranger(&self, message: &Message) -> Option<Outcome> {
         let outcome = match &message.body {
+            Body::NexusCall(call) if call.endpoint == SYSTEM_ENDPOINT => {
+                match (&call.what, self.system.get()) {
+                    (CallOf::Start { callback, input, .. }, Some(system)) => {
+                        system.start(&message.from_namespace, callback, input.as_deref()).await
+                    }
+                    _ => {
+                        let failure = callback::refusal("UNAVAILABLE", "the node is starting", true);
+                        Called::Error { failure: Box::new(Proto(failure)), retryable: true }
+                    }
+                }
+            }
             Body::NexusCall(call) => {
                 let limits = (self.limits)(&message.from.workflow.namespace_id);
                 nexus::call::make(&self.router, &limits, message, call).await

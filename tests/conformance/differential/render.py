@@ -11,12 +11,15 @@ import re
 
 from google.protobuf.descriptor import FieldDescriptor
 from harness import wire
+from temporalio.api.workflowservice.v1 import SignalWithStartWorkflowExecutionResponse
 
 INDENT = "  "
 TEXT_CHARS_MAX = 400
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 TIME_IN_TEXT = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
+# Each server has ports of its own, and so has whoever a script lets it call.
+ADDRESS = re.compile(r"(127\.0\.0\.1|localhost):\d{4,5}")
 
 RUN_OF_ONE = re.compile(r"([^ ])\1{39,}")
 
@@ -54,6 +57,8 @@ SOURCE_SYSTEM = 3
 # Headers with such durations, or with opaque tokens.
 MEASURED_HEADERS = {"request-timeout", "operation-timeout", "nexus-operation-timeout"}
 TOKEN_HEADERS = {"temporal-callback-token"}
+# The result of the server's own Nexus operation: ids are among its bytes.
+SYSTEM_RESULT = SignalWithStartWorkflowExecutionResponse
 # Durations that contain how long something took.
 MEASURED_DURATIONS = {"first_workflow_task_backoff"}
 
@@ -68,6 +73,7 @@ class Renderer:
     def text(self, value: str) -> str:
         value = UUID.sub(lambda m: self.name(m.group()), value)
         value = TIME_IN_TEXT.sub("<time>", value)
+        value = ADDRESS.sub("<address>", value)
         # Go's text format of messages varies its white space on purpose.
         value = re.sub(" +", " ", value)
         value = RUN_OF_ONE.sub(lambda m: f"<{m[1]} x {len(m[0])}>", value)
@@ -177,6 +183,8 @@ class Renderer:
         metadata = dict(value.metadata)
         encoding = metadata.pop("encoding", b"").decode(errors="replace")
         rest = "".join(f" {k}={self.data(metadata[k])}" for k in sorted(metadata))
+        if metadata.get("messageType") == SYSTEM_RESULT.DESCRIPTOR.full_name.encode():
+            return f"[{encoding}{rest}] {' '.join(self.message(SYSTEM_RESULT.FromString(value.data)))}"
         return f"[{encoding}{rest}] {self.data(value.data)}"
 
     def history(self, history, depth) -> list[str]:

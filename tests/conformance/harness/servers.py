@@ -52,6 +52,7 @@ SWITCHED_ON = {
     "frontend.WorkflowTimeSkippingEnabled": "true",
     "history.enableUpdateCallbacks": "true",
     "activity.enableCallbacks": "true",
+    "history.enableSignalWithStartFromWorkflow": "true",
 }
 
 

@@ -30,6 +30,8 @@ use crate::{
     runs::{execution::Execution, nexus::callback::OperationRef},
 };
 
+/// The endpoint of the server's own operations. It has no id, and no other can have its name.
+pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
 /// How long a call may take: `component.nexusoperations.request.timeout`.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// With less time left an operation is not tried again: `component.nexusoperations.limit.request.timeout.min`.

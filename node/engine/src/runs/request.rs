@@ -177,7 +177,7 @@ pub struct Namespaces {
     pub own: String,
     /// Ids by name.
     pub ids: BTreeMap<String, String>,
-    /// Why the search attributes of a command cannot be set, by the command's place.
+    /// Why the search attributes of a command, or its request to the system's endpoint, are refused; by its place.
     pub refused_attributes: BTreeMap<usize, String>,
     /// The ids of Nexus endpoints that commands name, by name.
     pub endpoints: BTreeMap<String, String>,

@@ -97,6 +97,8 @@ pub struct ApiLimits {
     pub update_callbacks: bool,
     /// `activity.enableCallbacks`
     pub activity_callbacks: bool,
+    /// `history.enableSignalWithStartFromWorkflow`
+    pub signal_with_start_from_workflow: bool,
 }
 
 impl Default for ApiLimits {
@@ -136,6 +138,7 @@ impl Default for ApiLimits {
             time_skipping: false,
             update_callbacks: true,
             activity_callbacks: false,
+            signal_with_start_from_workflow: false,
         }
     }
 }
@@ -387,6 +390,7 @@ settings! {
     "callback.maxPerExecution" => limits.callbacks_max: count,
     "history.enableUpdateCallbacks" => api.update_callbacks: switch,
     "activity.enableCallbacks" => api.activity_callbacks: switch,
+    "history.enableSignalWithStartFromWorkflow" => api.signal_with_start_from_workflow: switch,
     "frontend.searchAttributesNumberOfKeysLimit" => limits.search_attribute_keys_max: count,
     "frontend.searchAttributesSizeOfValueLimit" => limits.search_attribute_value_bytes_max: count,
     "frontend.searchAttributesTotalSizeLimit" => limits.search_attributes_bytes_max: count,

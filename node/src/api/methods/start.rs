@@ -137,7 +137,7 @@ pub(crate) fn prepare_start(
     time_skipping::check(scope, &mut request.time_skipping_config)
 }
 
-fn prepare_signal_with_start(
+pub(crate) fn prepare_signal_with_start(
     scope: &Scope,
     request: &mut SignalWithStartWorkflowExecutionRequest,
 ) -> Result<(), Status> {

@@ -9,6 +9,7 @@ use everlog_engine::{
     },
     deployment::{DeploymentKey, WorkerVersion},
     runs::{
+        nexus::SYSTEM_ENDPOINT,
         reply::Reply,
         request::{Namespaces, Request},
     },
@@ -33,7 +34,7 @@ use crate::api::{
     call::{Answer, Scope, encode},
     checks::{search_attributes, validate},
     methods::{
-        events, poll,
+        events, poll, system_endpoint,
         workflow::{ask, unexpected},
     },
     status,
@@ -56,6 +57,9 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
     let mut namespaces = namespaces(&scope, &request)?;
     for (place, command) in request.commands.iter_mut().enumerate() {
         if let Err(status) = check_attributes(&scope, command) {
+            if status.code() == tonic::Code::Unimplemented {
+                return Err(status);
+            }
             namespaces.refused_attributes.insert(place, status.message().to_owned());
         }
     }
@@ -135,6 +139,9 @@ fn endpoints(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> BT
         _ => None,
     });
     let known = named.filter_map(|name| {
+        if name == SYSTEM_ENDPOINT {
+            return Some((name.clone(), String::new()));
+        }
         let endpoint = scope.call.shared.backend.endpoint_by_name(name)?;
         Some((name.clone(), endpoint.id))
     });
@@ -151,7 +158,8 @@ fn queues_of_worker(scope: &Scope, worker: Option<&WorkerDeploymentOptions>) -> 
     queues.filter(|queue| queue.kind == workflows).map(|queue| queue.name.clone()).collect()
 }
 
-/// Checks search attributes, and leaves out of what a new run begins with what says "null".
+/// Checks search attributes and requests to the system's endpoint.
+/// Leaves out of what a new run begins with what says "null".
 fn check_attributes(scope: &Scope, command: &mut Command) -> Result<(), Status> {
     let (memo, attributes) = match &mut command.attributes {
         Some(Attributes::UpsertWorkflowSearchAttributesCommandAttributes(a)) => {
@@ -162,6 +170,9 @@ fn check_attributes(scope: &Scope, command: &mut Command) -> Result<(), Status> 
         }
         Some(Attributes::StartChildWorkflowExecutionCommandAttributes(a)) => {
             (&mut a.memo, &mut a.search_attributes)
+        }
+        Some(Attributes::ScheduleNexusOperationCommandAttributes(a)) if a.endpoint == SYSTEM_ENDPOINT => {
+            return system_endpoint::check(scope, a);
         }
         _ => return Ok(()),
     };

@@ -186,7 +186,9 @@ pub fn run(
             Attrs::RequestCancelExternalWorkflowExecutionCommandAttributes(a) => {
                 external::cancel(turn, command, a, task, &started_children)?;
             }
-            Attrs::ScheduleNexusOperationCommandAttributes(a) => nexus::schedule(turn, command, a, task)?,
+            Attrs::ScheduleNexusOperationCommandAttributes(a) => {
+                nexus::schedule(turn, command, a, task, refused)?
+            }
             Attrs::RequestCancelNexusOperationCommandAttributes(a) => {
                 nexus::request_cancel(turn, command, a, task)?;
             }

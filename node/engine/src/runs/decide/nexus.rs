@@ -57,10 +57,14 @@ pub fn schedule(
     command: &Command,
     a: &ScheduleNexusOperationCommandAttributes,
     task: Task<'_>,
+    refused: Option<&str>,
 ) -> Result<(), BadCommand> {
     let limits = turn.stamp.limits;
     let bad = |message: String| Err(BadCommand::new(Cause::BadScheduleNexusOperationAttributes, message));
     let on = "ScheduleNexusOperationCommandAttributes";
+    if let Some(why) = refused {
+        return bad(why.to_owned());
+    }
     let Some(endpoint_id) = task.namespaces.endpoints.get(&a.endpoint) else {
         return bad(format!("endpoint {:?} not found", a.endpoint));
     };

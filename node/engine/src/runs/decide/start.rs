@@ -117,7 +117,8 @@ pub fn signal_with_start<'a>(
     };
     if current.execution.is_running() {
         match conflict {
-            Conflict::TerminateExisting => {
+            // A repetition does not end the run that it has begun.
+            Conflict::TerminateExisting if !signal::is_repeated(&current, &signal.request_id) => {
                 check_interval(&current)?;
                 return Ok(create(stamp, key, Some(current), &start, Some(&signal)));
             }
