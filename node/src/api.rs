@@ -15,6 +15,7 @@ pub mod checks;
 pub mod grpc;
 pub mod http;
 pub mod methods;
+pub mod nexus;
 pub mod route;
 pub mod status;
 pub mod ui;

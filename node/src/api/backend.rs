@@ -10,15 +10,18 @@ use everlog_engine::{
     base::{audit::Act, key::RunKey, reject::Reject, time::Time},
     cluster::{self, Cluster},
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
-    runs::reply::{Reply, WorkflowTaskReply},
-    subject::SubjectRequest,
+    runs::{
+        nexus::{Outcome as NexusOutcome, callback::Completion},
+        reply::{Reply, WorkflowTaskReply},
+    },
+    subject::{SubjectRequest, event_log},
     visibility::Counts,
 };
 use everlog_proto::api::{
     activity::v1::ActivityExecutionListInfo,
     deployment::v1::WorkerDeploymentOptions,
     enums::v1::{IndexedValueType, NamespaceState},
-    nexus::v1::{Endpoint, NexusOperationExecutionListInfo},
+    nexus::v1::{Endpoint, NexusOperationExecutionListInfo, Request as NexusRequest},
     schedule::v1::ScheduleListEntry,
     taskqueue::v1::TaskQueueConfig,
     worker::v1::WorkerHeartbeat,
@@ -130,6 +133,18 @@ pub trait Backend: Send + Sync + 'static {
         id: u64,
         answered: NexusAnswered,
     ) -> Result<bool, CallError>;
+
+    /// Hands a Nexus request to a worker of a queue, wherever that lives, and waits for the answer.
+    async fn dispatch_nexus_task(
+        &self,
+        namespace_id: &str,
+        queue: &str,
+        request: NexusRequest,
+        within: Duration,
+    ) -> NexusAnswered;
+
+    /// Tells an operation of this cluster how it has ended.
+    async fn complete_nexus_operation(&self, completion: Completion) -> Result<NexusOutcome, CallError>;
 
     /// A worker stops: its polls are answered empty on all nodes, and its sticky queue is given up at once.
     async fn shutdown_worker(&self, worker: WorkerShutdown);

@@ -2,7 +2,7 @@
 //!
 //! The JSON becomes the bytes of a request, which then goes the way of every other ([`service::ask`]), and the
 //! answer's bytes become JSON again. `routes` says which method a path means, `request` puts its message
-//! together, `json` translates, `answer` writes what comes back.
+//! together, `json` translates, `answer` writes what comes back. `nexus` serves the routes of Nexus.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -30,6 +30,7 @@ use crate::base::tls::Remote;
 
 mod answer;
 mod json;
+mod nexus;
 mod request;
 mod routes;
 #[cfg(test)]
@@ -82,6 +83,9 @@ impl Http {
             // A page of another site must not act for whoever has it open. No other program says this.
             let refusal = Status::permission_denied("requests from pages of other sites are refused");
             return answer::refusal(&refusal, Style::PLAIN);
+        }
+        if let Some(route) = nexus::Route::of(request.method(), request.uri().path()) {
+            return nexus::serve(&self.shared, route, request).await;
         }
         match (request.method(), request.uri().path()) {
             (&Method::GET, "/swagger.json" | "/api/v1/swagger.json") => {
@@ -267,4 +271,11 @@ pub fn message_of_json<M: prost::Message + prost::Name + Default>(text: &str) ->
     let mut json = serde_json::Deserializer::from_str(text);
     let message = prost_reflect::DynamicMessage::deserialize_with_options(kind, &mut json, &options);
     message.map_err(|error| error.to_string())?.transcode_to().map_err(|error| error.to_string())
+}
+
+/// The other way.
+pub fn json_of_message<M: prost::Message + prost::Name>(message: &M) -> serde_json::Value {
+    let kind = routes::POOL.get_message_by_name(&M::full_name());
+    let message = kind.and_then(|kind| DynamicMessage::decode(kind, message.encode_to_vec().as_slice()).ok());
+    serde_json::to_value(message).unwrap_or_default()
 }

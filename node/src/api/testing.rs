@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
+use everlog_engine::runs::nexus::{Outcome as NexusOutcome, callback::Completion};
 use everlog_engine::{
     base::{
         key::{RunKey, WorkflowKey},
@@ -28,6 +29,7 @@ use everlog_engine::{
     subject::SubjectRequest,
     visibility::Counts,
 };
+use everlog_proto::api::nexus::v1::Request as NexusRequest;
 use everlog_proto::{
     api::{
         enums::v1::{IndexedValueType, NamespaceState, WorkflowExecutionStatus},
@@ -404,6 +406,14 @@ impl Backend for Fake {
         _answered: NexusAnswered,
     ) -> Result<bool, CallError> {
         Ok(false)
+    }
+
+    async fn dispatch_nexus_task(&self, _: &str, _: &str, _: NexusRequest, _: Duration) -> NexusAnswered {
+        NexusAnswered::TimedOut
+    }
+
+    async fn complete_nexus_operation(&self, _: Completion) -> Result<NexusOutcome, CallError> {
+        Ok(NexusOutcome::Taken)
     }
 
     fn endpoints(&self) -> Vec<Endpoint> {

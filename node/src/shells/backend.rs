@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use everlog_engine::runs::nexus::{Outcome as NexusOutcome, callback::Completion};
 use everlog_engine::{
     base::{codec::Proto, key::RunKey, reject::Reject, time::Time},
     cluster::{self as engine_cluster, TaskQueueSettings},
@@ -22,7 +23,7 @@ use everlog_proto::api::{
     common::v1::WorkerVersionCapabilities,
     enums::v1::{IndexedValueType, NamespaceState, RateLimitSource, TaskQueueKind, TaskQueueType},
     namespace::v1::{NamespaceConfig, UpdateNamespaceInfo},
-    nexus::v1::Endpoint,
+    nexus::v1::{Endpoint, Request as NexusRequest},
     taskqueue::v1::{PollerScalingDecision, TaskQueueConfig, TaskQueueStatus},
     worker::v1::WorkerHeartbeat,
     workflowservice::v1::{
@@ -49,6 +50,8 @@ use crate::{
         history,
         list::{self, ListQuery, Listed},
         messages::HandedOut,
+        messenger,
+        nexus::{self, NexusDispatch},
         queue::{Polled, QueuesHandle},
         router::{self, Router},
         workers::{self},
@@ -287,6 +290,21 @@ impl Backend for NodeBackend {
         answered: NexusAnswered,
     ) -> Result<bool, CallError> {
         Ok(self.queues.answer_nexus(namespace_id, id, answered).await)
+    }
+
+    async fn dispatch_nexus_task(
+        &self,
+        namespace_id: &str,
+        queue: &str,
+        request: NexusRequest,
+        within: Duration,
+    ) -> NexusAnswered {
+        let (namespace_id, queue, request) = (namespace_id.to_owned(), queue.to_owned(), Proto(request));
+        nexus::dispatch(&self.router, NexusDispatch { namespace_id, queue, request, within }).await
+    }
+
+    async fn complete_nexus_operation(&self, completion: Completion) -> Result<NexusOutcome, CallError> {
+        Ok(messenger::complete(&self.router, completion).await?)
     }
 
     async fn shutdown_worker(&self, worker: WorkerShutdown) {

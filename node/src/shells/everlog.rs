@@ -109,7 +109,7 @@ impl Application for Everlog {
         machine.report(&node.metrics);
         let queues = queue::start(router.clone(), node.clock.clone());
         let limits = limits_of(view.clone(), dynamic.clone(), node.clock.clone(), self.test_clock.is_some());
-        let messenger = Messenger::new(router.clone(), limits.clone());
+        let messenger = Messenger::new(router.clone(), limits.clone(), dynamic.clone());
         let world = NodeWorld { tables, limits };
         let slots = view.borrow().slots.clone();
         let mut shards = Vec::new();

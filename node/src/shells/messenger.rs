@@ -11,10 +11,10 @@ use std::{
 use everlog_engine::{
     base::{codec::Proto, reject::Reject},
     runs::{
-        message::{Body, Message, Outcome, Subject},
+        message::{Body, Message, Outcome, Subject, completion_from_elsewhere},
         nexus::{
             CallOf, Outcome as Called, SYSTEM_ENDPOINT,
-            callback::{self, OperationRef},
+            callback::{self, Completion, OperationRef},
         },
         reply::Reply,
         request::Request,
@@ -28,10 +28,10 @@ use everlog_proto::api::enums::v1::{
 };
 use tokio::sync::Semaphore;
 
-use crate::api::SystemEndpoint;
+use crate::api::{SystemEndpoint, checks::dynamic_config::DynamicConfig};
 use crate::shells::{
     messages::{self, NodeMessage, NodeReply, misfit},
-    nexus,
+    nexus::{self, external::External},
     router::Router,
     shard::LimitsOf,
 };
@@ -49,15 +49,17 @@ pub struct Messenger {
     limits: LimitsOf,
     room: Arc<Semaphore>,
     room_for_calls: Arc<Semaphore>,
+    external: Arc<External>,
     /// The API comes to be after the shards.
     system: Arc<OnceLock<SystemEndpoint>>,
 }
 
 impl Messenger {
-    pub fn new(router: Router, limits: LimitsOf) -> Messenger {
+    pub fn new(router: Router, limits: LimitsOf, dynamic: Arc<DynamicConfig>) -> Messenger {
         let room = Arc::new(Semaphore::new(UNDER_WAY_MAX));
         let room_for_calls = Arc::new(Semaphore::new(CALLS_UNDER_WAY_MAX));
-        Messenger { router, limits, room, room_for_calls, system: Arc::default() }
+        let external = Arc::new(External::new(dynamic));
+        Messenger { router, limits, room, room_for_calls, external, system: Arc::default() }
     }
 
     pub fn install(&self, system: SystemEndpoint) {
@@ -81,7 +83,7 @@ impl Messenger {
     async fn carry(&self, mut message: Message) -> Option<Message> {
         // Also in a namespace that was deleted: its semaphores empty themselves so.
         if let Body::Ticket(verb, _) = message.body {
-            return match tokio::time::timeout(ANSWER_TIMEOUT, self.ask(&message)).await {
+            return match tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.router, &message)).await {
                 Ok(Ok(outcome)) => message.sequel(&outcome),
                 _ if verb == Verb::Acquire => {
                     self.router.offer_refused(&message.from);
@@ -97,7 +99,7 @@ impl Messenger {
         let outcome = if let Some(outcome) = self.tell_stranger(&message).await {
             Ok(Ok(outcome))
         } else if to.is_some() {
-            tokio::time::timeout(ANSWER_TIMEOUT, self.ask(&message)).await
+            tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.router, &message)).await
         } else {
             Ok(Ok(without_namespace(&message.body)))
         };
@@ -141,27 +143,35 @@ impl Messenger {
             }
             Body::NexusCall(call) => {
                 let limits = (self.limits)(&message.from.workflow.namespace_id);
-                nexus::call::make(&self.router, &limits, message, call).await
+                nexus::call::make(&self.router, &self.external, &limits, message, call).await
             }
             Body::NexusCompletion(completion) if completion.operation.is_none() => {
                 let failure = callback::refusal("BAD_REQUEST", "invalid callback token", false);
                 Called::Error { failure: Box::new(Proto(failure)), retryable: false }
             }
-            Body::Post(_) => {
-                let failure = callback::refusal("NOT_IMPLEMENTED", "callbacks to other servers", false);
-                Called::Error { failure: Box::new(Proto(failure)), retryable: false }
-            }
+            Body::Post(posted) => Box::pin(self.external.post(&message.from_namespace, posted)).await,
             _ => return None,
         };
         Some(Outcome::Nexus(Box::new(outcome)))
     }
+}
 
-    async fn ask(&self, message: &Message) -> Result<Outcome, Reject> {
-        let shard = self.router.shard_of(&message.to.namespace_id, &message.to.workflow_id);
-        match messages::send(&self.router, shard, NodeMessage::Message(message.clone())).await? {
-            NodeReply::Message(outcome) => Ok(outcome),
-            _ => Err(misfit()),
-        }
+async fn ask(router: &Router, message: &Message) -> Result<Outcome, Reject> {
+    let shard = router.shard_of(&message.to.namespace_id, &message.to.workflow_id);
+    match messages::send(router, shard, NodeMessage::Message(message.clone())).await? {
+        NodeReply::Message(outcome) => Ok(outcome),
+        _ => Err(misfit()),
+    }
+}
+
+/// Takes a completion that another server has sent to its operation.
+pub async fn complete(router: &Router, completion: Completion) -> Result<Called, Reject> {
+    let message = completion_from_elsewhere(completion).ok_or_else(misfit)?;
+    match tokio::time::timeout(ANSWER_TIMEOUT, ask(router, &message)).await {
+        Ok(Ok(Outcome::Nexus(outcome))) => Ok(*outcome),
+        Ok(Ok(_)) => Err(misfit()),
+        Ok(Err(reject)) => Err(reject),
+        Err(_) => Err(Reject::Unavailable("the operation's shard does not answer".into())),
     }
 }
 

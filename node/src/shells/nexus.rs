@@ -5,7 +5,7 @@
 //! see one twice: it is recognised by its request id.
 
 pub mod call;
-mod failure;
+pub mod external;
 
 use std::time::Duration;
 

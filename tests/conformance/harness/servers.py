@@ -53,6 +53,7 @@ SWITCHED_ON = {
     "history.enableUpdateCallbacks": "true",
     "activity.enableCallbacks": "true",
     "history.enableSignalWithStartFromWorkflow": "true",
+    "callback.allowedAddresses": '[{"Pattern":"127.0.0.1:*","AllowInsecure":true},{"Pattern":"*.secure.invalid"}]',
 }
 
 
@@ -138,7 +139,7 @@ def real(name, with_ui=False, switched_on=SWITCHED_ON):
     command = [temporal_cli(), "server", "start-dev", "--ip", "127.0.0.1"]
     command += ["--ui-port", str(ui)] if with_ui else ["--headless"]
     command += ["--port", str(port), "--http-port", str(http), "--log-level", "error"]
-    for key, value in {**JUDGE_SETTINGS, **switched_on}.items():
+    for key, value in {**JUDGE_SETTINGS, **callback_url(http), **switched_on}.items():
         command += ["--dynamic-config-value", f"{key}={value}"]
     server = Server(name, [f"127.0.0.1:{port}"], command, [f"127.0.0.1:{http}"], f"127.0.0.1:{ui}")
     server.by_default = lambda: real(f"{name}-by-default", switched_on={})
@@ -150,7 +151,7 @@ def everlog(binary, nodes, extra=(), with_ui=False, switched_on=SWITCHED_ON):
     port, http = free_ports(nodes), free_ports(nodes)
     command = [str(pathlib.Path(binary).resolve()), "dev", "--port", str(port), "--http-port", str(http)]
     command += ["--data-dir", "{folder}/data"]
-    for key, value in switched_on.items():
+    for key, value in {**callback_url(http), **switched_on}.items():
         command += ["--dynamic-config-value", f"{key}={value}"]
     if nodes > 1:
         command += ["--nodes", str(nodes)]
@@ -162,6 +163,12 @@ def everlog(binary, nodes, extra=(), with_ui=False, switched_on=SWITCHED_ON):
     server = Server("everlog", addresses, [*command, *extra], over_http, f"127.0.0.1:{ui_port}")
     server.by_default = lambda: everlog(binary, 1, switched_on={})
     return server
+
+
+def callback_url(http_port):
+    """The setting that tells other servers where they complete an operation."""
+    url = f"http://127.0.0.1:{http_port}/namespaces/{{{{.NamespaceName}}}}/nexus/callback"
+    return {"component.nexusoperations.callback.endpoint.template": f'"{url}"'}
 
 
 def ten_above(address) -> str:

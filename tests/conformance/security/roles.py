@@ -32,6 +32,14 @@ ROUTES = (
     ("GET", "/api/v1/nexus/endpoints", "read"),
     ("POST", "/api/v1/nexus/endpoints", "admin"),
 )
+NEXUS_ROUTES = (
+    ("POST", "/nexus/endpoints/unknown/services/s/o", "write"),
+    ("POST", "/nexus/endpoints/unknown/services/s/o/cancel", "write"),
+    ("POST", "/namespaces/{}/task-queues/q/nexus-services/s/o", "write"),
+    ("POST", "/namespaces/{}/task-queues/q/nexus-services/s/o/cancel", "write"),
+    ("POST", "/namespaces/{}/nexus/callback", "write"),
+    ("POST", "/nexus/callback", "write"),
+)
 UI_ROUTES = (
     ("GET", "/api/v1/namespaces/{}/workflows/w/run/r/history.json", "read"),
     ("GET", "/everlog/cluster", "read"),
@@ -64,13 +72,14 @@ def grpc_doors():
 
 def http_doors(node):
     def knock(address, verb, path, caller, namespace):
-        status, body = caller.https(address, verb, path.format(namespace), AS_A_PAGE)
+        status, body = caller.https(address, verb, path.format(namespace), AS_A_PAGE | {"request-timeout": "1ms"})
         is_denied = DENIED.message.encode() in body
         # A whole history has its errors in its body.
         assert is_denied == (status in (401, 403)) or path.endswith(".json"), (path, status, body)
         return is_denied and (status, body)
 
-    for group, address, routes in (("HTTP", node.http, ROUTES), ("Web UI", node.ui, ROUTES + UI_ROUTES)):
+    ports = (("HTTP", node.http, ROUTES + NEXUS_ROUTES), ("Web UI", node.ui, ROUTES + UI_ROUTES))
+    for group, address, routes in ports:
         for verb, path, role in routes:
             yield group, f"{verb} {path}", role, "{}" in path, functools.partial(knock, address, verb, path)
 
@@ -191,6 +200,33 @@ def forged_callback_token(site):
         start = {"workflow_id": f"backs-{number}", "workflow_type": {"name": "T"}, "task_queue": {"name": "backs"}}
         start["completion_callbacks"] = [{"nexus": {"url": "temporal://system", "header": {name: token}}}]
         equal(who.code("StartWorkflowExecution", namespace="other", request_id="r", **start), code, number)
+
+
+@case
+def nexus_routes_lead_to_a_namespace(site):
+    """An endpoint needs the role in its target's namespace, a completion in its operation's."""
+    target = {"worker": {"namespace": "other", "task_queue": "desk"}}
+    made = site.holder("temporal-system:admin").call("CreateNexusEndpoint", spec={"name": "desk", "target": target})
+    attributes = {"endpoint": "desk", "service": "s", "operation": "o"}
+    command = {"command_type": "COMMAND_TYPE_SCHEDULE_NEXUS_OPERATION"}
+    command["schedule_nexus_operation_command_attributes"] = attributes
+    token = task_token(site, "asks-the-desk")
+    site.holder("default:worker").call("RespondWorkflowTaskCompleted", task_token=token, commands=[command])
+    task = site.holder("other:worker").call("PollNexusTaskQueue", namespace="other", task_queue={"name": "desk"})
+    headers = {**task.request.start_operation.callback_header, "nexus-operation-state": "succeeded"}
+    unsigned = {name: value.split(".")[0] for name, value in headers.items()}
+    path = "/namespaces/default/nexus/callback"
+    equal(site.holder("default:write").https(site.nodes[0].http, "POST", path, unsigned)[0], 400)
+    for permission, path, status in (
+        ("default:admin", f"{made.endpoint.url_prefix}/s/o/cancel", 403),
+        ("other:write", f"{made.endpoint.url_prefix}/s/o/cancel", 400),
+        ("other:admin", "/nexus/callback", 403),
+        ("other:admin", "/namespaces/other/nexus/callback", 400),
+        ("default:worker", "/nexus/callback", 403),
+        ("default:write", "/nexus/callback", 200),
+    ):
+        equal(site.holder(permission).https(site.nodes[0].http, "POST", path, headers)[0], status, (permission, path))
+    site.holder("temporal-system:admin").call("DeleteNexusEndpoint", id=made.endpoint.id, version=made.endpoint.version)
 
 
 @case

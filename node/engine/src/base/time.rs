@@ -22,6 +22,27 @@ impl Time {
         Time(timestamp.seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(i64::from(timestamp.nanos)))
     }
 
+    /// As HTTP writes a date, in whole seconds.
+    pub fn http_date(self) -> String {
+        jiff::fmt::rfc2822::DateTimePrinter::new()
+            .timestamp_to_rfc9110_string(&self.civil())
+            .unwrap_or_default()
+    }
+
+    pub fn from_http_date(text: &str) -> Option<Time> {
+        let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
+        i64::try_from(date.as_nanosecond()).ok().map(Time)
+    }
+
+    /// RFC 3339, in whole milliseconds.
+    pub fn rfc3339_millis(self) -> String {
+        format!("{:.3}", self.civil())
+    }
+
+    fn civil(self) -> jiff::Timestamp {
+        jiff::Timestamp::from_nanosecond(self.0.into()).unwrap_or_default()
+    }
+
     pub fn proto(self) -> prost_types::Timestamp {
         prost_types::Timestamp {
             seconds: self.0.div_euclid(NANOS_PER_SECOND),

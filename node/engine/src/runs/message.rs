@@ -283,6 +283,14 @@ pub fn completion(from: RunKey, subject: Subject, callback: &Callback, completio
     message(from, subject, to.workflow, to.run_id.to_string(), body)
 }
 
+/// A completion that another server has sent. All such senders count as one run, so a repetition is recognised.
+pub fn completion_from_elsewhere(completion: Completion) -> Option<Message> {
+    let to = completion.operation.as_ref()?.run.clone();
+    let subject = Subject::Callback(Delivery { index: 0, made: 0, is_external: true });
+    let (from, body) = (to.workflow.run("elsewhere"), Body::NexusCompletion(Box::new(completion)));
+    Some(message(from, subject, to.workflow, to.run_id.to_string(), body))
+}
+
 fn message(from: RunKey, subject: Subject, to: WorkflowKey, to_run: String, body: Body) -> Message {
     Message { from, from_namespace: String::new(), subject, to, to_run, body }
 }

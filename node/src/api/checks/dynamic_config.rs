@@ -15,7 +15,13 @@ use std::{
 use everlog_engine::{base::limits::Limits, deployment::request::DrainageTimes};
 use serde_json::Value;
 
-use crate::api::{backend::Namespace, checks::rate::Rate};
+use crate::api::{
+    backend::Namespace,
+    checks::{
+        addresses::{AllowedAddress, allowed},
+        rate::Rate,
+    },
+};
 
 /// All that can be set, as it is in force for one namespace.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -99,6 +105,10 @@ pub struct ApiLimits {
     pub activity_callbacks: bool,
     /// `history.enableSignalWithStartFromWorkflow`
     pub signal_with_start_from_workflow: bool,
+    /// `callback.allowedAddresses`
+    pub callback_addresses: Vec<AllowedAddress>,
+    /// `component.nexusoperations.callback.endpoint.template`; empty if it is not set.
+    pub callback_url_template: String,
 }
 
 impl Default for ApiLimits {
@@ -139,6 +149,8 @@ impl Default for ApiLimits {
             update_callbacks: true,
             activity_callbacks: false,
             signal_with_start_from_workflow: false,
+            callback_addresses: Vec::new(),
+            callback_url_template: String::new(),
         }
     }
 }
@@ -195,7 +207,7 @@ impl DynamicConfig {
                 continue;
             };
             match value {
-                Value::Array(list) => {
+                Value::Array(list) if list.iter().all(|item| item.get("value").is_some()) => {
                     for constrained in list {
                         let namespace = constrained["constraints"]["namespace"].as_str().map(str::to_owned);
                         values.push((setting, namespace, constrained["value"].clone()));
@@ -391,6 +403,9 @@ settings! {
     "history.enableUpdateCallbacks" => api.update_callbacks: switch,
     "activity.enableCallbacks" => api.activity_callbacks: switch,
     "history.enableSignalWithStartFromWorkflow" => api.signal_with_start_from_workflow: switch,
+    "callback.allowedAddresses" => api.callback_addresses: allowed,
+    "component.callbacks.allowedAddresses" => api.callback_addresses: allowed,
+    "component.nexusoperations.callback.endpoint.template" => api.callback_url_template: url_template,
     "frontend.searchAttributesNumberOfKeysLimit" => limits.search_attribute_keys_max: count,
     "frontend.searchAttributesSizeOfValueLimit" => limits.search_attribute_value_bytes_max: count,
     "frontend.searchAttributesTotalSizeLimit" => limits.search_attributes_bytes_max: count,
@@ -451,6 +466,16 @@ fn signed_count(value: &Value) -> Result<i64, &'static str> {
 
 fn count(value: &Value) -> Result<usize, &'static str> {
     usize::try_from(signed_count(value)?).map_err(|_| "a smaller number")
+}
+
+fn url_template(value: &Value) -> Result<String, &'static str> {
+    let is_known =
+        |text: &&str| !text.replace("{{.NamespaceName}}", "").replace("{{.NamespaceID}}", "").contains("{{");
+    value
+        .as_str()
+        .filter(is_known)
+        .map(str::to_owned)
+        .ok_or("a URL with {{.NamespaceName}} or {{.NamespaceID}} at most")
 }
 
 fn switch(value: &Value) -> Result<bool, &'static str> {

@@ -7,7 +7,14 @@ use everlog_engine::{
 use everlog_proto::api::common::v1::{Callback, callback};
 use tonic::Status;
 
-use crate::api::{auth::Need, call::Scope, checks::url};
+use crate::api::{
+    auth::Need,
+    call::Scope,
+    checks::{
+        addresses::{self, AllowedAddress},
+        url,
+    },
+};
 
 /// `frontend.callbackURLMaxLength`
 const URL_BYTES_MAX: usize = 1000;
@@ -19,7 +26,7 @@ pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: boo
     if !is_enabled && !callbacks.is_empty() {
         return refused("completion callbacks are not enabled for this namespace");
     }
-    check(callbacks, &scope.limits)?;
+    check(callbacks, &scope.limits, &scope.call.shared.api(&scope.namespace.name).callback_addresses)?;
     authorize(scope, callbacks)
 }
 
@@ -39,9 +46,8 @@ fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
     Ok(())
 }
 
-/// Callbacks are few, and lead to this cluster: no address is configured that one might go to, which is also the
-/// real server's default.
-fn check(callbacks: &mut [Callback], limits: &Limits) -> Result<(), Status> {
+/// Callbacks are few, and lead to this cluster or to an allowed address.
+fn check(callbacks: &mut [Callback], limits: &Limits, allowed: &[AllowedAddress]) -> Result<(), Status> {
     let most = limits.callbacks_max;
     if callbacks.len() > most {
         return refused(format!("cannot attach more than {most} callbacks to an execution"));
@@ -71,13 +77,8 @@ fn check(callbacks: &mut [Callback], limits: &Limits) -> Result<(), Status> {
                         nexus.url.replace(' ', "%20")
                     ));
                 }
-                Ok(_) => {
-                    let url = &nexus.url;
-                    return refused(format!(
-                        "invalid url: url does not match any configured callback address: {url}"
-                    ));
-                }
-            }
+                Ok(_) => addresses::check(allowed, &nexus.url).map_err(Status::invalid_argument)?,
+            };
         }
         let bytes: usize = nexus.header.iter().map(|(name, value)| name.len() + value.len()).sum();
         if bytes > HEADER_BYTES_MAX {

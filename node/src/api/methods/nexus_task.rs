@@ -21,11 +21,9 @@ use crate::api::{
 use crate::api::{
     call::{Answer, Scope, encode},
     checks::validate,
+    nexus::OPERATION_TOKEN_BYTES_MAX,
     status,
 };
-
-/// `component.nexusoperations.limit.operation.token.length`
-const OPERATION_TOKEN_BYTES_MAX: usize = 4096;
 
 pub(crate) async fn completed(scope: Scope, request: RespondNexusTaskCompletedRequest) -> Answer {
     check_response(request.response.as_ref())?;

@@ -29,14 +29,18 @@ use everlog_proto::{
     prost::Message as _,
 };
 
-use super::{NexusDispatch, dispatch, failure, written};
+use super::{NexusDispatch, dispatch, external::External, written};
 use crate::{
-    api::{auth::signature::Signer, backend::NexusAnswered},
+    api::{
+        auth::signature::Signer,
+        backend::NexusAnswered,
+        nexus::{failure, written_link},
+    },
     shells::{cluster, router::Router},
 };
 
 /// How the server calls itself to handlers.
-const USER_AGENT: &str = "temporalio/server";
+pub(super) const USER_AGENT: &str = "temporalio/server";
 /// What is left of a request's time for its way to the worker and back.
 const WAY_MARGIN: Duration = Duration::from_secs(1);
 /// Handlers' errors that will not go away by trying again.
@@ -44,7 +48,13 @@ const LASTING_ERRORS: [&str; 6] =
     ["BAD_REQUEST", "UNAUTHENTICATED", "UNAUTHORIZED", "NOT_FOUND", "NOT_IMPLEMENTED", "CONFLICT"];
 
 /// Makes a call and tells what came of it. Its caller's state decides what follows.
-pub async fn make(router: &Router, limits: &Limits, message: &Message, call: &Call) -> Outcome {
+pub async fn make(
+    router: &Router,
+    external: &External,
+    limits: &Limits,
+    message: &Message,
+    call: &Call,
+) -> Outcome {
     let mut cluster = router.cluster().borrow().clone();
     if cluster.endpoint(&call.endpoint_id, &call.endpoint).is_none() {
         // It is final that there is none, so this node must not just be late to hear of it.
@@ -72,22 +82,21 @@ pub async fn make(router: &Router, limits: &Limits, message: &Message, call: &Ca
             return Outcome::TooLate(kind);
         }
     }
-    let answered = match &endpoint.spec.target {
+    let request = request(router, message, call, &endpoint.spec.name, within);
+    match &endpoint.spec.target {
         EndpointTarget::Worker { namespace_id, queue } => {
-            let request = request(router, message, call, &endpoint.spec.name, within);
             let task = NexusDispatch {
                 namespace_id: namespace_id.clone(),
                 queue: queue.clone(),
                 request: Proto(request),
                 within: within.saturating_sub(WAY_MARGIN).max(within / 2),
             };
-            dispatch(router, task).await
+            outcome(&call.what, dispatch(router, task).await, limits.blob_bytes_max)
         }
-        EndpointTarget::External { .. } => {
-            return handler_error("NOT_IMPLEMENTED", "external endpoints are not served by this server");
+        EndpointTarget::External { url } => {
+            Box::pin(external.call(url, message, &call.what, request, within, limits.blob_bytes_max)).await
         }
-    };
-    outcome(&call.what, answered, limits.blob_bytes_max)
+    }
 }
 
 fn request(router: &Router, message: &Message, call: &Call, endpoint: &str, within: Duration) -> Request {
@@ -103,7 +112,7 @@ fn request(router: &Router, message: &Message, call: &Call, endpoint: &str, with
             }
             let link = links::to_caller(&message.from_namespace, callback);
             header.insert("nexus-request-id".into(), request_id.clone());
-            header.insert("nexus-link".into(), format!("<{}>; type=\"{}\"", link.url, link.r#type));
+            header.insert("nexus-link".into(), written_link(&link));
             request::Variant::StartOperation(StartOperationRequest {
                 service: call.service.clone(),
                 operation: call.operation.clone(),
@@ -206,12 +215,12 @@ fn started(start: StartOperationResponse, caller: &OperationRef, blob_bytes_max:
     }
 }
 
-/// Links to events of workflows; others are dropped.
-fn kept(links: &[NexusLink]) -> Vec<Proto<Link>> {
+/// Links to events of workflows and to activities; others are dropped.
+pub(super) fn kept(links: &[NexusLink]) -> Vec<Proto<Link>> {
     links.iter().filter_map(links::from_nexus).map(Proto).collect()
 }
 
-fn is_retryable(kind: &str, behavior: Retry) -> bool {
+pub(super) fn is_retryable(kind: &str, behavior: Retry) -> bool {
     match behavior {
         Retry::Retryable => true,
         Retry::NonRetryable => false,
@@ -229,21 +238,24 @@ fn handler_error(kind: &str, message: &str) -> Outcome {
     failed(failure, is_retryable(kind, Retry::Unspecified))
 }
 
-/// A failure of the call that trying again will not mend. Workflows hear of it as of an error of the client.
 fn too_large(caller: &OperationRef) -> Outcome {
-    let non_retryable = true;
-    let info = match caller.standalone() {
-        Some(_) => FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable }),
-        None => FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
+    call_error(caller.standalone().is_some(), "http: response body too large".into(), false)
+}
+
+/// A failure of the call itself. Workflows hear of it as of an error of the client.
+pub(super) fn call_error(is_standalone: bool, message: String, retryable: bool) -> Outcome {
+    let non_retryable = !retryable;
+    let info = match is_standalone {
+        true => FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable }),
+        false => FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
             r#type: "CallError".into(),
             non_retryable,
             ..ApplicationFailureInfo::default()
         }),
     };
-    let message = "http: response body too large".into();
-    failed(Failure { message, failure_info: Some(info), ..Failure::default() }, false)
+    failed(Failure { message, failure_info: Some(info), ..Failure::default() }, retryable)
 }
 
-fn failed(failure: Failure, retryable: bool) -> Outcome {
+pub(super) fn failed(failure: Failure, retryable: bool) -> Outcome {
     Outcome::Error { failure: Box::new(Proto(failure)), retryable }
 }

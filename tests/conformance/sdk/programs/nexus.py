@@ -7,10 +7,10 @@ from typing import Any
 
 import nexusrpc
 import nexusrpc.handler
-from temporalio import nexus, workflow
+from temporalio import activity, nexus, workflow
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
-from temporalio.client import WorkflowFailureError
+from temporalio.client import WorkflowFailureError, WorkflowUpdateStage
 from temporalio.exceptions import ApplicationError, CancelledError, NexusOperationError, TimeoutError
 from temporalio.workflow import NexusOperationCancellationType as Cancellation
 
@@ -203,3 +203,89 @@ async def cancellation(env):
         for what in ("cancelled_and_waited", "cancelled_and_heard", "cancelled_and_forgotten"):
             result = await env.execute(Caller.run, args=[name, what], id=env.id(what))
             equal(result, CancelledError.__name__)
+
+
+@nexusrpc.service
+class Bank:
+    deposit: nexusrpc.Operation[str, str]
+    audit: nexusrpc.Operation[str, str]
+
+
+@workflow.defn
+class Account:
+    def __init__(self) -> None:
+        self.notes: list[str] = []
+
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.wait_condition(lambda: "close" in self.notes)
+
+    @workflow.signal
+    def note(self, text: str) -> None:
+        self.notes.append(text)
+
+    @workflow.update
+    async def deposit(self) -> str:
+        await workflow.wait_condition(lambda: "cleared" in self.notes)
+        return " ".join(self.notes)
+
+
+@activity.defn
+async def audit(account: str) -> str:
+    return f"audited {account}"
+
+
+def temporal_operation(start):
+    """The SDK's decorator. Older SDKs pass a context before the client, newer ones do not."""
+    Client, Result = nexus.TemporalNexusClient, nexus.TemporalOperationResult[str]
+    if hasattr(nexus, "TemporalStartOperationContext"):
+
+        async def method(self, _: nexus.TemporalStartOperationContext, client: Client, account: str) -> Result:
+            return await start(self, client, account)
+
+    else:
+
+        async def method(self, client: Client, account: str) -> Result:
+            return await start(self, client, account)
+
+    method.__name__ = start.__name__
+    return nexus.temporal_operation(method)
+
+
+@nexusrpc.handler.service_handler(service=Bank)
+class BankHandler:
+    @temporal_operation
+    async def deposit(self, client, account):
+        return await client.start_workflow_update(account, Account.deposit, wait_for_stage=WorkflowUpdateStage.ACCEPTED)
+
+    @temporal_operation
+    async def audit(self, client, account):
+        return await client.start_activity(audit, account, id=account, start_to_close_timeout=timedelta(seconds=60))
+
+
+@workflow.defn
+class Customer:
+    @workflow.run
+    async def run(self, endpoint: str, account: str) -> list[str]:
+        async def note(text: str) -> None:
+            queue = workflow.info().task_queue
+            await workflow.signal_with_start_workflow(
+                Account.run, id=account, task_queue=queue, signal=Account.note, signal_args=text
+            )
+
+        bank = workflow.create_nexus_client(service=Bank, endpoint=endpoint)
+        await note("opened")
+        deposit = await bank.start_operation(Bank.deposit, account)
+        await note("cleared")
+        results = [await deposit, await bank.execute_operation(Bank.audit, account)]
+        await note("close")
+        return results
+
+
+@case
+async def updates_and_activities(env):
+    """A workflow starts another by a signal; an update of that one and an activity carry out its operations."""
+    async with env.worker([Customer, Account], [audit], nexus_service_handlers=[BankHandler()]):
+        account = env.id("account")
+        results = await env.execute(Customer.run, args=[await endpoint(env), account])
+        equal(results, ["opened cleared", f"audited {account}"])

@@ -386,6 +386,12 @@ pub fn refusal(kind: &str, why: &str, retryable: bool) -> Failure {
     }
 }
 
+/// The kind and the reason of such a refusal.
+pub fn refusal_parts(failure: &Failure) -> (&str, &str) {
+    let parts = failure.message.strip_prefix("handler error (").and_then(|rest| rest.split_once("): "));
+    parts.unwrap_or(("INTERNAL", &failure.message))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -36,12 +36,37 @@ pub fn to_caller(namespace: &str, operation: &OperationRef) -> NexusLink {
 
 /// The URL of an event.
 pub fn event_url(namespace: &str, workflow_id: &str, run_id: &str, event_id: i64, kind: EventType) -> String {
+    let (history, kind) = (history_url(namespace, workflow_id, run_id), camel(kind));
+    format!("{history}?eventID={event_id}&eventType={kind}&referenceType=EventReference")
+}
+
+fn history_url(namespace: &str, workflow_id: &str, run_id: &str) -> String {
     let (namespace, workflow_id, run_id) = (escaped(namespace), escaped(workflow_id), escaped(run_id));
-    format!(
-        "temporal:///namespaces/{namespace}/workflows/{workflow_id}/{run_id}/history?eventID={event_id}\
-         &eventType={}&referenceType=EventReference",
-        camel(kind)
-    )
+    format!("temporal:///namespaces/{namespace}/workflows/{workflow_id}/{run_id}/history")
+}
+
+/// The link of a completion as Nexus carries it.
+pub fn to_nexus(link: &Link) -> Option<NexusLink> {
+    let event = match link.variant.as_ref()? {
+        link::Variant::WorkflowEvent(event) => event,
+        link::Variant::Activity(activity) => {
+            let [namespace, id, run_id] =
+                [&activity.namespace, &activity.activity_id, &activity.run_id].map(|it| escaped(it));
+            let url = format!("temporal:///namespaces/{namespace}/activities/{id}/{run_id}/details");
+            return Some(NexusLink { url, r#type: ACTIVITY.into() });
+        }
+        _ => return None,
+    };
+    let (namespace, id, run_id) = (&event.namespace, &event.workflow_id, &event.run_id);
+    let url = match event.reference.as_ref()? {
+        Reference::EventRef(to) => event_url(namespace, id, run_id, to.event_id, to.event_type()),
+        Reference::RequestIdRef(to) => {
+            let request_id = escaped(&to.request_id).replace('&', "%26").replace('+', "%2B");
+            let (history, kind) = (history_url(namespace, id, run_id), camel(to.event_type()));
+            format!("{history}?eventType={kind}&referenceType=RequestIdReference&requestID={request_id}")
+        }
+    };
+    Some(NexusLink { url, r#type: WORKFLOW_EVENT.into() })
 }
 
 /// A link of Nexus's as one of ours. Links that lead anywhere else are nothing to us.
@@ -116,7 +141,7 @@ fn event_type(text: &str) -> Option<EventType> {
 }
 
 /// As a segment of a path, the way Go escapes one.
-fn escaped(text: &str) -> String {
+pub fn escaped(text: &str) -> String {
     let mut escaped = String::new();
     for byte in text.bytes() {
         match byte {
@@ -167,6 +192,21 @@ mod tests {
             event_type: EventType::NexusOperationScheduled as i32,
         };
         assert_eq!(event.reference, Some(Reference::EventRef(expected)));
+    }
+
+    #[test]
+    fn the_links_of_completions_come_back_as_they_were() {
+        let id = String::from("a/b&c+d =%");
+        let request = link::workflow_event::RequestIdReference { request_id: id.clone(), event_type: 41 };
+        let (namespace, run_id) = (String::from("n"), String::from("r"));
+        let activity =
+            link::Activity { namespace: namespace.clone(), activity_id: id.clone(), run_id: run_id.clone() };
+        let reference = Some(Reference::RequestIdRef(request));
+        let event = link::WorkflowEvent { namespace, workflow_id: id, run_id, reference };
+        for variant in [link::Variant::Activity(activity), link::Variant::WorkflowEvent(event)] {
+            let link = Link { variant: Some(variant) };
+            assert_eq!(from_nexus(&to_nexus(&link).unwrap()), Some(link));
+        }
     }
 
     #[test]

@@ -1,0 +1,132 @@
+//! Nexus as HTTP carries it, for calls in both directions: headers, links, contents and failures.
+
+pub mod content;
+pub mod failure;
+
+use everlog_proto::api::nexus::v1::Link;
+use http::{HeaderMap, HeaderName, HeaderValue, header::CONTENT_TYPE};
+
+pub const STATE: &str = "nexus-operation-state";
+pub const START_TIME: &str = "nexus-operation-start-time";
+pub const CLOSE_TIME: &str = "nexus-operation-close-time";
+pub const REQUEST_ID: &str = "nexus-request-id";
+pub const REQUEST_TIMEOUT: &str = "request-timeout";
+pub const RETRYABLE: &str = "nexus-request-retryable";
+pub const LINK: &str = "nexus-link";
+/// Headers with this prefix come back with the completion, without it.
+pub const CALLBACK_PREFIX: &str = "nexus-callback-";
+/// The caller reads failures with their causes.
+pub const FAILURE_SUPPORT: &str = "temporal-nexus-failure-support";
+pub const JSON: &str = "application/json";
+/// The status of an operation that has failed or was cancelled.
+pub const UNSUCCESSFUL: u16 = 424;
+/// `component.nexusoperations.limit.operation.token.length`
+pub const OPERATION_TOKEN_BYTES_MAX: usize = 4096;
+/// Further links of a message are dropped.
+const LINKS_MAX: usize = 10;
+
+/// Headers of one connection. They are never passed on, and users cannot set them.
+const OF_TRANSPORT: [&str; 10] = [
+    "host",
+    "connection",
+    "keep-alive",
+    "transfer-encoding",
+    "accept-encoding",
+    "upgrade",
+    "te",
+    "trailer",
+    "expect",
+    "proxy-authorization",
+];
+
+/// The types of a handler's errors, and their statuses.
+const HANDLER_ERRORS: [(&str, u16); 11] = [
+    ("BAD_REQUEST", 400),
+    ("UNAUTHENTICATED", 401),
+    ("UNAUTHORIZED", 403),
+    ("NOT_FOUND", 404),
+    ("REQUEST_TIMEOUT", 408),
+    ("CONFLICT", 409),
+    ("RESOURCE_EXHAUSTED", 429),
+    ("INTERNAL", 500),
+    ("NOT_IMPLEMENTED", 501),
+    ("UNAVAILABLE", 503),
+    ("UPSTREAM_TIMEOUT", 520),
+];
+
+pub fn status_of(kind: &str) -> u16 {
+    HANDLER_ERRORS.iter().find(|(known, _)| *known == kind).map_or(500, |(_, status)| *status)
+}
+
+pub fn kind_of(status: u16) -> Option<&'static str> {
+    HANDLER_ERRORS.iter().find(|(_, known)| *known == status).map(|(kind, _)| *kind)
+}
+
+pub fn is_of_transport(name: &str) -> bool {
+    OF_TRANSPORT.contains(&name)
+}
+
+/// Empty if it is absent, or no text.
+pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers.get(name).and_then(|value| std::str::from_utf8(value.as_bytes()).ok()).unwrap_or_default()
+}
+
+/// Sets a header, unless HTTP cannot carry it. Returns whether it can.
+pub fn set(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
+    let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+        return false;
+    };
+    headers.try_insert(name, value).is_ok()
+}
+
+pub fn is_json(headers: &HeaderMap) -> bool {
+    let kind = header(headers, CONTENT_TYPE.as_str()).split(';').next().unwrap_or_default();
+    kind.trim().eq_ignore_ascii_case(JSON)
+}
+
+pub fn written_link(link: &Link) -> String {
+    format!("<{}>; type=\"{}\"", link.url, link.r#type)
+}
+
+pub fn add_links(headers: &mut HeaderMap, links: &[Link]) {
+    for value in
+        links.iter().take(LINKS_MAX).filter_map(|link| HeaderValue::try_from(written_link(link)).ok())
+    {
+        headers.append(LINK, value);
+    }
+}
+
+/// None if one of them is not `<URL>; type="TYPE"`.
+pub fn links(headers: &HeaderMap) -> Option<Vec<Link>> {
+    let mut links = Vec::new();
+    for value in headers.get_all(LINK) {
+        let mut rest = value.to_str().ok()?.trim();
+        while !rest.is_empty() && links.len() < LINKS_MAX {
+            let (url, behind) = rest.strip_prefix('<')?.split_once('>')?;
+            let (parameters, next) = behind.split_once(',').unwrap_or((behind, ""));
+            let kind = parameters.split(';').find_map(|it| it.trim().strip_prefix("type="))?;
+            links.push(Link { url: url.to_owned(), r#type: kind.trim_matches('"').to_owned() });
+            rest = next.trim();
+        }
+    }
+    Some(links)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_come_in_one_header_or_in_several() {
+        let read = |values: &[&str]| {
+            let headers = values.iter().map(|value| (HeaderName::from_static(LINK), value.parse().unwrap()));
+            links(&headers.collect())
+                .map(|links| links.iter().map(written_link).collect::<Vec<_>>().join(" "))
+        };
+        let expected = r#"<a,b>; type="A" <c>; type="C" <d>; type="D""#;
+        assert_eq!(read(&[r#"<a,b>; type="A", <c>;x=y;type=C"#, r#"<d>; type="D""#]).unwrap(), expected);
+        for odd in ["odd", "<a", "<a>", "<a>; type=A, b"] {
+            assert_eq!(read(&[odd]), None, "{odd}");
+        }
+    }
+}
