@@ -25,16 +25,17 @@ use tonic_prost_build::Config;
 /// The crate that carries the sources of the public API.
 const PROTOS: &str = "temporalio-protos";
 /// What is served, and what may be inside an error.
-const PUBLIC: [&str; 5] = [
+const PUBLIC: [&str; 6] = [
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
     "temporal/api/testservice/v1/service.proto",
     "temporal/api/errordetails/v1/message.proto",
     "google/rpc/status.proto",
+    "events.proto",
 ];
-/// The packages whose messages are in `api` and `rpc`. Those of protobuf itself are known by `prost-types`; the rest
-/// describes options of the files.
-const GENERATED: [&str; 3] = ["temporal.api.", "google.rpc", "google.protobuf"];
+/// The packages whose messages are in `api`, `events` and `rpc`. Those of protobuf itself are known by `prost-types`;
+/// the rest describes options of the files.
+const GENERATED: [&str; 4] = ["temporal.api.", "everlog.events.", "google.rpc", "google.protobuf"];
 /// What carries the values of users, or any message.
 const VALUES: [&str; 3] =
     [".temporal.api.common.v1.Payload", ".temporal.api.failure.v1.Failure", ".google.protobuf.Any"];
@@ -47,13 +48,15 @@ type Messages<'a> = BTreeMap<String, &'a DescriptorProto>;
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed=cluster.proto");
+    println!("cargo:rerun-if-changed=events.proto");
     // It names the version of the sources.
     println!("cargo:rerun-if-changed=Cargo.toml");
     let out = PathBuf::from(env::var("OUT_DIR")?);
 
     let sources = sources()?.join("protos");
     let upstream = sources.join("api_upstream");
-    let public = protox::Compiler::new([&upstream, &sources.join("testsrv_upstream"), &sources])?
+    let own = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
+    let public = protox::Compiler::new([&upstream, &sources.join("testsrv_upstream"), &sources, &own])?
         .include_imports(true)
         .include_source_info(false)
         .open_files(PUBLIC)?

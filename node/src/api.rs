@@ -41,7 +41,10 @@ use checks::{quota::Quotas, rate::RateLimits};
 use everlog_engine::base::access::Role;
 use everlog_proto::PUBLIC_DESCRIPTORS;
 use grpc::held::HeldBytes;
-use grpc::service::{OPERATOR_SERVICE, OperatorApi, TEST_SERVICE, TestApi, WORKFLOW_SERVICE, WorkflowApi};
+use grpc::service::{
+    EVENT_SERVICE, EventApi, OPERATOR_SERVICE, OperatorApi, TEST_SERVICE, TestApi, WORKFLOW_SERVICE,
+    WorkflowApi,
+};
 use tonic::{Status, codec::CompressionEncoding, server::NamedService, service::Routes};
 use tonic_health::{pb::health_server::HealthServer, server::HealthService};
 use tonic_reflection::server::Error as ReflectionError;
@@ -144,6 +147,7 @@ impl Frontend {
                 .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
                 .with_service_name(WORKFLOW_SERVICE)
                 .with_service_name(OPERATOR_SERVICE)
+                .with_service_name(EVENT_SERVICE)
                 .with_service_name(TEST_SERVICE)
                 .with_service_name(<HealthServer<HealthService> as NamedService>::NAME)
         };
@@ -160,6 +164,7 @@ impl Frontend {
         routes
             .add_service(WorkflowApi::public(self.shared.clone()))
             .add_service(OperatorApi::public(self.shared.clone()))
+            .add_service(EventApi::public(self.shared.clone()))
             .add_service(TestApi::public(self.shared.clone()))
             .add_service(compressed!(reflection().build_v1()?))
             .add_service(compressed!(reflection().build_v1alpha()?));

@@ -22,10 +22,13 @@ macro_rules! say {
 mod audit;
 mod backup;
 mod cert;
+mod client;
 mod cluster;
+mod cursor_file;
 #[cfg(feature = "demo")]
 mod demo;
 pub mod dev;
+mod events;
 mod join;
 mod key;
 mod official;
@@ -73,6 +76,8 @@ enum Command {
     Key(key::Options),
     /// Show who did what.
     Audit(audit::Options),
+    /// Follow the starts, ends, failures, signals and schedule actions of a namespace.
+    Events(events::Options),
     /// Check that a worker still replays recorded histories.
     Replay(replay::Options),
     /// Show or check a configuration.
@@ -124,6 +129,7 @@ pub fn main() -> ExitCode {
         Command::Cert(options) => cert::run(options),
         Command::Key(options) => key::run(options),
         Command::Audit(options) => audit::run(options),
+        Command::Events(options) => events::run(options),
         Command::Replay(options) => replay::run(options),
         Command::Config { command } => show(command),
     };

@@ -14,6 +14,7 @@ pub mod batches;
 pub mod cluster;
 pub mod console;
 pub mod deployments;
+pub mod event_log;
 pub mod everlog;
 pub mod history;
 pub mod list;

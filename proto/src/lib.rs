@@ -1,7 +1,8 @@
 //! One place for every message that crosses a wire.
 //!
 //! `api` are the messages of the public API, with the feature `clients` the clients of its services too. With the
-//! feature `cluster` there is also the protocol that the nodes of a cluster speak among themselves.
+//! feature `cluster` there is also the protocol that the nodes of a cluster speak among themselves. `events`
+//! is the service that Everlog adds to the API: the event log.
 
 mod maps;
 mod payload;
@@ -12,7 +13,7 @@ mod values;
 pub use maps::encode_ordered;
 pub use prost;
 pub use prost_types;
-pub use public::{google::rpc, temporal::api};
+pub use public::{everlog::events, google::rpc, temporal::api};
 #[cfg(feature = "cluster")]
 pub use raw::Raw;
 pub use values::{Value, change_values};

@@ -16,6 +16,7 @@ use crate::{
     subject::{
         apart::{Apart, Order},
         entry::Entry,
+        event_log,
     },
     testing::{MemoryTables, Sampler, Story, check_golden, golden_file},
     visibility::{PageToken, Row, index::Tally},
@@ -39,6 +40,9 @@ macro_rules! golden {
 
 golden! {
     audit_records: crate::base::audit::AuditRecord = "audit-record-1.bin";
+    heads_of_event_logs: event_log::Head = "event-log-head-1.bin";
+    records_of_event_logs: event_log::Record = "event-log-record-1.bin";
+    orders_for_event_logs: event_log::Order = "event-log-order-1.bin";
     subjects_set_apart: Apart = "apart-1.bin";
     orders_of_operators: Order = "order-1.bin";
     schedules: ScheduleState = "schedule-1.bin";

@@ -3,6 +3,7 @@
 
 pub mod apart;
 pub mod entry;
+pub mod event_log;
 pub mod pending;
 
 use std::fmt;

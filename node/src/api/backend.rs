@@ -10,10 +10,7 @@ use everlog_engine::{
     base::{audit::Act, key::RunKey, reject::Reject, time::Time},
     cluster::{self, Cluster},
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
-    runs::{
-        nexus::{Outcome as NexusOutcome, callback::Completion},
-        reply::{Reply, WorkflowTaskReply},
-    },
+    runs::reply::{Reply, WorkflowTaskReply},
     subject::{SubjectRequest, event_log},
     visibility::Counts,
 };
@@ -69,6 +66,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Resolves when this node can't reach the nodes that it would need for an answer.
     async fn cut_off(&self) {
+        std::future::pending().await
+    }
+
+    /// Resolves when this node begins to stop.
+    async fn stopping(&self) {
         std::future::pending().await
     }
 
@@ -180,6 +182,12 @@ pub trait Backend: Send + Sync + 'static {
 
     /// The size of a namespace's workflows. It takes long if they are many.
     async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError>;
+
+    /// Sets the retention of a namespace's event log. Zero switches it off.
+    async fn retain_events(&self, namespace_id: &str, retention: Duration) -> Result<(), CallError>;
+
+    /// One page of that log over all shards.
+    async fn read_events(&self, query: &event_log::read::Query) -> Result<event_log::read::Page, CallError>;
 
     /// One page of a namespace's schedules over all shards, newest first.
     async fn list_schedules(

@@ -6,11 +6,16 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use axum::body::Body;
+use axum::{body::Body, response::IntoResponse as _};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use everlog_proto::{OPENAPI_V2_JSON_GZ, OPENAPI_V3_YAML_GZ, prost::Message as _};
+use everlog_proto::{
+    OPENAPI_V2_JSON_GZ, OPENAPI_V3_YAML_GZ,
+    events::v1::ReadEventsResponse,
+    prost::{Message as _, Name as _},
+};
 use flate2::read::GzDecoder;
+use futures::StreamExt as _;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use percent_encoding::NON_ALPHANUMERIC;
@@ -29,6 +34,7 @@ use crate::base::bounds::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::base::tls::Remote;
 
 mod answer;
+mod events;
 mod json;
 mod nexus;
 mod request;
@@ -37,6 +43,7 @@ mod routes;
 mod stories;
 
 pub(super) use answer::Style;
+pub use events::json_of_event;
 pub(super) use request::{parameter, unescape};
 pub(super) use routes::POOL;
 use routes::{Found, ROUTES, Route};
@@ -117,10 +124,45 @@ impl Http {
             Found::OtherVerb => return answer::refusal(&Status::unimplemented("Method Not Allowed"), style),
             Found::Nothing => return answer::refusal(&Status::not_found("Not Found"), style),
         };
+        if route.path == service::stream::PATH {
+            let query = request.uri().query().unwrap_or_default().to_owned();
+            let lines = self.stream(route, &values, &query, &headers, style).await;
+            return lines.unwrap_or_else(|status| answer::refusal(&status, style));
+        }
         match self.asked(request, route, &values, &headers, style).await {
-            Ok(message) => answer::answer(&message, style),
+            Ok(page) if route.output.name() == ReadEventsResponse::NAME => {
+                answer::of_json(events::json_of_page(&page.encode_to_vec(), style.writes_shorthand), style)
+            }
+            Ok(message) => answer::of_json(json::write(&message, style.writes_shorthand), style),
             Err(status) => answer::refusal(&status, style),
         }
+    }
+
+    /// A line of JSON for each page of events. An error ends them, as a line too.
+    async fn stream(
+        self,
+        route: &Route,
+        values: &[&str],
+        query: &str,
+        headers: &HeaderMap,
+        style: Style,
+    ) -> Result<Response<Body>, Status> {
+        let message = request::message(route, values, query, "", style.reads_shorthand)?.encode_to_vec();
+        let pages = service::stream::pages(self.shared, self.remote, headers, message.into()).await?;
+        let lines = pages.map(move |page| {
+            let line = match page {
+                Ok(page) => events::json_of_page(&page, style.writes_shorthand)?,
+                Err(status) => {
+                    let error =
+                        serde_json::json!({ "code": status.code() as i32, "message": status.message() });
+                    serde_json::json!({ "error": error }).to_string()
+                }
+            };
+            anyhow::Ok(line + "\n")
+        });
+        let headers =
+            [(header::CONTENT_TYPE, "application/x-ndjson"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+        Ok((headers, Body::from_stream(lines)).into_response())
     }
 
     /// All events of a run in one array, by the path of its history.
@@ -278,4 +320,13 @@ pub fn json_of_message<M: prost::Message + prost::Name>(message: &M) -> serde_js
     let kind = routes::POOL.get_message_by_name(&M::full_name());
     let message = kind.and_then(|kind| DynamicMessage::decode(kind, message.encode_to_vec().as_slice()).ok());
     serde_json::to_value(message).unwrap_or_default()
+}
+
+/// Writes a message of the API as JSON on one line. `shorthand`: payloads that are JSON are shown as they are.
+pub fn json_line<M: prost::Name>(message: &M, shorthand: bool) -> anyhow::Result<String> {
+    let kind =
+        POOL.get_message_by_name(&M::full_name()).ok_or(anyhow::anyhow!("not a message of the API"))?;
+    let json = json::write(&DynamicMessage::decode(kind, &*message.encode_to_vec())?, shorthand);
+    // Only the blanks of a payload can be line ends.
+    Ok(json.map_err(anyhow::Error::msg)?.replace(['\n', '\r'], " "))
 }

@@ -8,6 +8,7 @@ pub(crate) mod batch;
 pub(crate) mod callbacks;
 pub(crate) mod deployment;
 pub(crate) mod describe;
+pub(crate) mod event_log;
 pub(crate) mod events;
 pub(crate) mod history;
 pub(crate) mod namespace;

@@ -26,7 +26,7 @@ use everlog_engine::{
         standalone::request::StandaloneRequest,
         volatile::StartedTask,
     },
-    subject::SubjectRequest,
+    subject::{SubjectRequest, event_log},
     visibility::Counts,
 };
 use everlog_proto::api::nexus::v1::Request as NexusRequest;
@@ -463,6 +463,14 @@ impl Backend for Fake {
         _query: &str,
     ) -> Result<CountWorkflowExecutionsResponse, CallError> {
         panic!("counting is broken here")
+    }
+
+    async fn retain_events(&self, _: &str, _: Duration) -> Result<(), CallError> {
+        Err(CallError::NotHere)
+    }
+
+    async fn read_events(&self, _: &event_log::read::Query) -> Result<event_log::read::Page, CallError> {
+        Err(CallError::NotHere)
     }
 
     async fn stored_bytes(&self, _namespace_id: &str) -> Result<u64, CallError> {

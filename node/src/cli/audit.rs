@@ -12,7 +12,7 @@ use clap::Args;
 use everlog_engine::base::{audit::AuditRecord, time::Time};
 use serde_json::json;
 
-use super::{cluster::request, complain, operator::AnyNode, server::runtime};
+use super::{cluster::request, complain, cursor_file, operator::AnyNode, server::runtime};
 use crate::shells::{
     audit::{AuditCursor, PAGE_RECORDS},
     messages::{NodeMessage, NodeReply},
@@ -48,10 +48,8 @@ pub(super) struct Options {
 pub(super) fn run(options: Options) -> Result<()> {
     let (address, runtime) = (options.node.address()?, runtime()?);
     let since = Time(options.since.map_or(0, |since| since.seconds.saturating_mul(1_000_000_000)));
-    let mut cursor = match options.cursor.as_ref().filter(|path| path.exists()) {
-        Some(path) => serde_json::from_slice(&std::fs::read(path)?).context("the cursor cannot be read")?,
-        None => AuditCursor { since, ..AuditCursor::default() },
-    };
+    let saved = cursor_file::load(options.cursor.as_deref())?;
+    let mut cursor = saved.unwrap_or(AuditCursor { since, ..AuditCursor::default() });
     let mut syslog =
         options.syslog.map(TcpStream::connect).transpose().context("the syslog server cannot be reached")?;
     let mut failures = 0;
@@ -80,10 +78,7 @@ pub(super) fn run(options: Options) -> Result<()> {
             }
         }
         cursor.read.extend(records.iter().map(|record| (record.slot, record.at)));
-        if let Some(path) = options.cursor.as_ref().filter(|_| !records.is_empty()) {
-            std::fs::write(path.with_added_extension("new"), serde_json::to_vec(&cursor)?)?;
-            std::fs::rename(path.with_added_extension("new"), path)?;
-        }
+        cursor_file::save(options.cursor.as_deref().filter(|_| !records.is_empty()), &cursor)?;
         if records.len() < PAGE_RECORDS {
             if !options.follow {
                 return Ok(());

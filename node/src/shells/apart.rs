@@ -69,6 +69,11 @@ impl Register {
         self.groups.get(usize::from(shard)).map_or(&[], |group| &group.slots)
     }
 
+    /// Its blocks, each by its first slot.
+    pub fn blocks(&self, shard: u16) -> impl Iterator<Item = u16> {
+        self.slots(shard).iter().copied().step_by(everlog_engine::base::key::SLOTS_PER_BLOCK.into())
+    }
+
     /// Looks at the rows of a shard, if nobody has. Entries are applied before a node has started.
     pub fn load(&self, shard: u16, tables: &Tables) {
         let Some(group) = self.groups.get(usize::from(shard)) else { return };

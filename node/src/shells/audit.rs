@@ -8,11 +8,9 @@ use std::{
 
 use everlog_engine::base::{
     audit::{Act, AuditRecord, Envelope, row_key},
-    key::SLOTS_PER_BLOCK,
     reject::Reject,
     time::Time,
 };
-use everlog_raft_store::Payload;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -112,10 +110,7 @@ pub async fn write(
     acts: Vec<Act>,
     expired: Vec<(u16, Time)>,
 ) -> Result<(), Reject> {
-    let (group, envelope) = (router.group(shard)?, Envelope { at: router.clock().time(), acts, expired });
-    let term = group.leadership().borrow().term;
-    let written = group.propose(term, Payload::new(envelope.around(&[]))).await;
-    written.map(drop).map_err(|error| Reject::Unavailable(error.to_string()))
+    router.propose(shard, Envelope { at: router.clock().time(), acts, expired }.around(&[])).await
 }
 
 /// The next records in the order of time: of a shard that this node leads, or of all.
@@ -148,10 +143,9 @@ async fn page(
     let router = router.clone();
     let read = tokio::task::spawn_blocking(move || {
         // Any block may have been the first of a shard, before a restore.
-        let slots = router.register().slots(shard).iter().step_by(SLOTS_PER_BLOCK.into());
-        let rows = slots.flat_map(|slot| {
-            let from = cursor.read.get(slot).map_or(cursor.since, |last| Time(last.0.saturating_add(1)));
-            router.tables().scan(row_key(*slot, from.min(before)), row_key(*slot, before)).take(PAGE_RECORDS)
+        let rows = router.register().blocks(shard).flat_map(|slot| {
+            let from = cursor.read.get(&slot).map_or(cursor.since, |last| Time(last.0.saturating_add(1)));
+            router.tables().scan(row_key(slot, from.min(before)), row_key(slot, before)).take(PAGE_RECORDS)
         });
         rows.map(|(_, value)| AuditRecord::decode(&value.to_bytes())).collect::<Result<_, _>>()
     });

@@ -16,7 +16,7 @@ use everlog_engine::{
         standalone::{self},
     },
     schedule::{self},
-    subject::SubjectRequest,
+    subject::{SubjectRequest, event_log},
     visibility::{Counts, PageToken, Purpose, Row},
 };
 use everlog_proto::api::{
@@ -63,6 +63,7 @@ pub struct NodeBackend {
     pub router: Router,
     pub queues: QueuesHandle,
     pub time: Option<Arc<TimeSkipping>>,
+    pub stopping: tokio::sync::watch::Receiver<bool>,
     pub has_begun: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 
@@ -176,6 +177,18 @@ impl Backend for NodeBackend {
 
     async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError> {
         Ok(super::usage::stored_bytes(&self.router, namespace_id).await?)
+    }
+
+    async fn retain_events(&self, namespace_id: &str, retention: Duration) -> Result<(), CallError> {
+        Ok(super::event_log::retain(&self.router, namespace_id, retention).await?)
+    }
+
+    async fn read_events(&self, query: &event_log::read::Query) -> Result<event_log::read::Page, CallError> {
+        Ok(super::event_log::read(&self.router, query).await?)
+    }
+
+    async fn stopping(&self) {
+        crate::base::risen(&mut self.stopping.clone()).await;
     }
 
     fn is_short_of_room(&self) -> bool {

@@ -29,7 +29,7 @@ use crate::{
         backup::{self, target::Target},
         batches,
         cluster::{self, Founding},
-        console, deployments,
+        console, deployments, event_log,
         machine::{ClusterView, StateMachine},
         members,
         messages::{self, NodeMessage, NodeReply},
@@ -171,6 +171,7 @@ impl Application for Everlog {
             ),
             ("what records refusals", tokio::spawn(audit::keep_recording(router.clone()))),
             ("what removes old records", tokio::spawn(audit::expire(router.clone(), audit_retention))),
+            ("what removes old events", tokio::spawn(event_log::expire(router.clone()))),
             ("what carries out batches", tokio::spawn(batches::carry_out(router.clone()))),
             (
                 "what empties deleted namespaces",
@@ -184,11 +185,13 @@ impl Application for Everlog {
         } else {
             tasks.push(("what enforces retention", tokio::spawn(retention::enforce(router.clone()))));
         }
+        let (stop, stopping) = tokio::sync::watch::channel(false);
         let backend = Arc::new(NodeBackend {
             node: node.clone(),
             router: router.clone(),
             queues: queues.clone(),
             time,
+            stopping,
             has_begun: Box::new(has_begun),
         });
         let authenticator = Authenticator::new(node.config.auth.as_ref())?;
@@ -204,7 +207,10 @@ impl Application for Everlog {
                 forward: Arc::new(frontend.forwarded_routes()),
             },
             died: Box::pin(died(shards, queues.clone(), tasks)),
-            drain: Box::new(move || Box::pin(async move { queues.drain().await })),
+            drain: Box::new(move || {
+                stop.send_replace(true);
+                Box::pin(async move { queues.drain().await })
+            }),
         })
     }
 }

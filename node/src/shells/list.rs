@@ -75,9 +75,15 @@ pub enum Listed {
 }
 
 /// Tables as lists read them, counting what they read.
-struct Counted<'a> {
+pub struct Counted<'a> {
     tables: &'a Tables,
     reads: Cell<u64>,
+}
+
+impl Counted<'_> {
+    pub fn new(tables: &Tables) -> Counted<'_> {
+        Counted { tables, reads: Cell::new(0) }
+    }
 }
 
 impl Stored for Counted<'_> {
@@ -236,7 +242,7 @@ pub async fn count_of_cluster(router: &Router, query: ListQuery) -> Result<Count
 }
 
 /// Asks again while a shard's leader is being replaced: reading changes nothing.
-async fn patiently<T, Asked: Future<Output = Result<T, Reject>>>(
+pub async fn patiently<T, Asked: Future<Output = Result<T, Reject>>>(
     ask: impl Fn() -> Asked,
 ) -> Result<T, Reject> {
     let until = Instant::now() + LEADER_PATIENCE;

@@ -25,6 +25,7 @@ use everlog_engine::{
         Subject,
         apart::{self, Order, Outcome, Place},
         entry::{ENTRY_KIND, Entry},
+        event_log,
     },
 };
 use everlog_raft_store::{Batch, Deferred, KeyRange, Machine, Payload, Tables, Value};
@@ -32,7 +33,7 @@ use tokio::sync::watch;
 
 use crate::{
     base::metrics::Metrics,
-    shells::{apart::Register, deployments::Deployments, time_skipping::TestClock},
+    shells::{apart::Register, deployments::Deployments, event_log::InUse, time_skipping::TestClock},
 };
 use written::Written;
 
@@ -47,6 +48,8 @@ pub struct StateMachine {
     tables: OnceLock<Tables>,
     deployments: Deployments,
     register: Register,
+    /// By shard.
+    event_logs: Vec<InUse>,
     written: Written,
     /// For a server whose clock skips time.
     test_clock: Option<TestClock>,
@@ -62,6 +65,7 @@ impl StateMachine {
             tables: OnceLock::new(),
             deployments: Deployments::default(),
             register: Register::new(shards),
+            event_logs: (0..shards).map(|_| InUse::default()).collect(),
             written: Written::new(),
             test_clock,
         }
@@ -116,7 +120,9 @@ impl Machine for StateMachine {
         let shard = group as u16;
         self.register.load(shard, batch.tables());
         let slot = self.register.slots(shard).first().copied().unwrap_or_default();
-        let place = Place { slot, index, term };
+        let event_logs = &self.event_logs[usize::from(shard)];
+        let has_event_log = event_logs.get(batch.tables(), self.register.blocks(shard));
+        let place = Place { slot, index, term, has_event_log };
         let mut bytes = &payload.bytes[..];
         if bytes.first() == Some(&ENVELOPE_KIND)
             && let Ok((envelope, entry)) = Envelope::open(bytes)
@@ -146,6 +152,14 @@ impl Machine for StateMachine {
                 Ok(order) => apart::obey(&mut self.rows(batch), place, &order),
                 Err(error) => self.unreadable(place, error.to_string(), bytes, batch),
             },
+            Some(&event_log::ORDER_KIND) => {
+                event_logs.set(Some(true));
+                let blocks: Vec<u16> = self.register.blocks(shard).collect();
+                match self.rows(batch).attempt(|rows| event_log::Order::decode(bytes)?.apply(rows, &blocks)) {
+                    Ok(()) => Outcome::default(),
+                    Err(error) => self.unreadable(place, error.to_string(), bytes, batch),
+                }
+            }
             _ => self.unreadable(place, "an entry of an unknown kind".to_owned(), bytes, batch),
         };
         for state in &outcome.deployments {
@@ -160,6 +174,7 @@ impl Machine for StateMachine {
     }
 
     fn restored(&self, group: u64) {
+        self.event_logs[group as usize].set(None);
         let Some(tables) = self.tables.get() else { return };
         let shard = group as u16;
         self.register.forget(shard);

@@ -31,6 +31,7 @@ use everlog_engine::{
     subject::{
         SubjectRequest,
         apart::{Apart, Order},
+        event_log::read::Page,
     },
     visibility::{Counts, Part},
     worker,
@@ -51,6 +52,7 @@ use crate::{
         backup::source::{SourceReply, SourceRequest},
         batches::Leftover,
         console,
+        event_log::EventLogRequest,
         list::ListQuery,
         members,
         nexus::NexusDispatch,
@@ -195,6 +197,10 @@ pub enum NodeMessage {
     IsTaskHeld(RunKey),
     /// The task with this token has reached no worker.
     ReturnTask(TaskToken),
+    EventLog {
+        shard: u16,
+        request: EventLogRequest,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -225,6 +231,7 @@ pub enum NodeReply {
     ApiKeys(Vec<cluster::ApiKey>),
     Audit(Vec<AuditRecord>),
     StoredBytes(u64),
+    Events(Page),
 }
 
 /// A task on its way to a worker.

@@ -18,7 +18,7 @@ use everlog_engine::{
     shard::NoRoom,
     subject::SubjectRequest,
 };
-use everlog_raft_store::Tables;
+use everlog_raft_store::{Payload, Tables};
 
 use crate::{
     base::{clock::Clock, metrics::Metrics},
@@ -183,6 +183,14 @@ impl Router {
 
     pub fn group(&self, shard: u16) -> Result<&Group, Reject> {
         self.inner.groups.get(shard.into()).map_err(|error| Reject::Unavailable(error.to_string()))
+    }
+
+    /// Commits an entry that no actor decides, as the leader of a shard.
+    pub async fn propose(&self, shard: u16, entry: Vec<u8>) -> Result<(), Reject> {
+        let group = self.group(shard)?;
+        let term = group.leadership().borrow().term;
+        let written = group.propose(term, Payload::new(entry)).await;
+        written.map(drop).map_err(|error| Reject::Unavailable(error.to_string()))
     }
 
     /// The numbers of all shards.

@@ -11,6 +11,7 @@
 pub mod api;
 pub mod check;
 pub mod cluster;
+pub mod events;
 pub mod fuzz;
 pub mod history;
 pub mod load;

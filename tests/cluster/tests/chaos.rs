@@ -1,5 +1,6 @@
 //! A leader is killed every few seconds while a mix of all features runs: every workflow ends with the result that
-//! was computed beforehand, and nothing is lost or doubled.
+//! was computed beforehand, and nothing is lost or doubled. Consumers of the event log die as often, and have
+//! exactly what the histories have.
 //!
 //! `EVERLOG_CHAOS_SECONDS` says for how long; `cargo x chaos --seconds 300` sets it. With `EVERLOG_ADDRESS=HOST:PORT`
 //! the mix runs against any server with the public API and nobody is killed, which shows that it expects what is
@@ -11,6 +12,7 @@ use anyhow::{Context, Result};
 use everlog_cluster_tests::{
     api::Api,
     cluster::{Cluster, admin},
+    events::Consumers,
     mix::{Mix, SETTINGS},
 };
 
@@ -29,6 +31,7 @@ async fn a_leader_dies_every_three_seconds() -> Result<()> {
     }
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     cluster.wait_spread().await?;
+    let consumers = Consumers::start(&cluster).await?;
     let mix = Mix::start(&cluster.api()?);
     let (until, mut kills) = (Instant::now() + length()?, 0);
     while Instant::now() < until {
@@ -44,6 +47,7 @@ async fn a_leader_dies_every_three_seconds() -> Result<()> {
     println!("{kills} leaders were killed");
     cluster.wait_ready().await?;
     mix.conclude().await?;
+    consumers.conclude().await?;
     let compared = admin::compare_replicas(&cluster).await?;
     println!("{compared} shards have the same bytes on all nodes");
     cluster.passed()

@@ -29,6 +29,9 @@ ROUTES = (
     ("POST", "/api/v1/namespaces/{}/workflows/w/signal/go", "write"),
     ("DELETE", "/api/v1/namespaces/{}/schedules/s", "write"),
     ("POST", "/api/v1/namespaces/{}/update", "admin"),
+    ("GET", "/api/v1/namespaces/{}/events", "read"),
+    ("GET", "/api/v1/namespaces/{}/events/stream", "read"),
+    ("POST", "/api/v1/namespaces/{}/event-log", "admin"),
     ("GET", "/api/v1/nexus/endpoints", "read"),
     ("POST", "/api/v1/nexus/endpoints", "admin"),
 )
@@ -58,6 +61,15 @@ def grpc_doors():
         code = caller.code(method, **({"namespace": namespace} if has_namespace else {}))
         assert code != "Unavailable" or "RemoteCluster" in method, f"{method}: {code}"
         return code == DENIED.code
+
+    def knock_for_events(method, caller, namespace):
+        # The namespace is the first field of each request.
+        message = bytes([1 << 3 | 2, len(namespace)]) + namespace.encode()
+        return caller.code(f"/everlog.events.v1.EventService/{method}", message=message) == DENIED.code
+
+    for method in re.findall(r"rpc (\w+)", PEER_PROTO.with_name("events.proto").read_text()):
+        role = "admin" if method.startswith("Update") else "read"
+        yield "EventService", method, role, True, functools.partial(knock_for_events, method)
 
     for module in (wire.workflow, wire.operator, testing):
         [service] = module.DESCRIPTOR.services_by_name.values()

@@ -6,7 +6,7 @@ import traceback
 from harness import cargo
 from harness.report import Result, selected
 
-from . import ON_A_CLUSTER, ON_ONE_NODE, at_rest, audit, clients, credentials, quotas, roles, switch  # noqa: F401
+from . import ON_A_CLUSTER, ON_ONE_NODE, at_rest, audit, clients, credentials, events, quotas, roles, switch  # noqa
 from .site import Site
 
 

@@ -338,7 +338,7 @@ fn apply_prepared(tables: &mut MemoryTables, entry: &Entry) -> Result<(), String
     entry
         .parts
         .iter()
-        .try_for_each(|part| apart::apply_part(tables, part).map(drop))
+        .try_for_each(|part| apart::apply_part(tables, part, None).map(drop))
         .map_err(|error| error.to_string())
 }
 

@@ -62,6 +62,8 @@ pub enum Reject {
     },
     /// A deployment, its version or the namespace has as many as it may have.
     DeploymentsFull(String),
+    /// A cursor points at events that are gone.
+    OutOfRange(String),
 }
 
 /// The texts of the real server that more than one verb needs.

@@ -22,6 +22,10 @@ pub enum Kind {
     Current = b'C',
     /// The state of a worker deployment.
     Deployment = b'D',
+    /// The event log of a namespace in a block, by number.
+    EventLog = b'E',
+    /// Whether that log is on, and which numbers it has.
+    EventLogHead = b'F',
     /// The state of a run.
     Execution = b'X',
     /// Events of a run, one row a change.

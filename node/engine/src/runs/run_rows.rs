@@ -123,7 +123,7 @@ pub(crate) fn delete(
     Ok(())
 }
 
-fn event_of(fact: &Fact) -> Option<&Event> {
+pub(crate) fn event_of(fact: &Fact) -> Option<&Event> {
     match fact {
         Fact::Event(event) | Fact::Flushed(event) => Some(event),
         Fact::Record(_) => None,
@@ -135,7 +135,7 @@ fn event_of(fact: &Fact) -> Option<&Event> {
 const HISTORY_ROW_BYTES_MAX: usize = 1 << 20;
 
 /// The events of one change as rows.
-fn in_rows<'a>(events: &'a [&'a Event]) -> impl Iterator<Item = &'a [&'a Event]> {
+pub(crate) fn in_rows<'a>(events: &'a [&'a Event]) -> impl Iterator<Item = &'a [&'a Event]> {
     let mut bytes = 0;
     events.chunk_by(move |before, _| {
         bytes += before.bytes.len();

@@ -238,7 +238,7 @@ fn describe(turn: &mut ScheduleTurn<'_>) -> DescribeScheduleResponse {
     }
 }
 
-pub(super) fn action_result(action: &Action) -> ScheduleActionResult {
+pub fn action_result(action: &Action) -> ScheduleActionResult {
     ScheduleActionResult {
         schedule_time: Some(action.at.proto()),
         actual_time: Some(action.taken.proto()),

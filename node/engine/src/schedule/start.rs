@@ -21,7 +21,7 @@ use crate::base::{
     planted::{self, Bug},
 };
 
-const STARTED_BY: &str = "TemporalScheduledById";
+pub(crate) const STARTED_BY: &str = "TemporalScheduledById";
 const STARTED_FOR: &str = "TemporalScheduledStartTime";
 
 pub fn action(schedule: &Schedule) -> Option<&NewWorkflowExecutionInfo> {

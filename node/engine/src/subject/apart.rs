@@ -38,6 +38,7 @@ use crate::{
     subject::{
         Subject,
         entry::{Entry, Frame, Part},
+        event_log,
     },
 };
 
@@ -124,6 +125,8 @@ pub struct Place {
     pub slot: u16,
     pub index: u64,
     pub term: u64,
+    /// False only if no namespace has its event log on in this shard.
+    pub has_event_log: bool,
 }
 
 impl Place {
@@ -165,14 +168,15 @@ pub fn apply(
         }
     };
     let mut prepared = prepared.into_iter().flat_map(|entry| &entry.parts);
+    let logged_at = place.has_event_log.then_some(at);
     for Frame { subject, body } in frames {
         let prepared = prepared.next();
         if is_apart(&subject) {
             continue;
         }
         let apply = |rows: &mut _| match prepared {
-            Some(part) => apply_part(rows, part),
-            None => apply_part(rows, &Part::decode(body)?),
+            Some(part) => apply_part(rows, part, logged_at),
+            None => apply_part(rows, &Part::decode(body)?, logged_at),
         };
         match rows.attempt(|rows| guarded(|| apply(rows))) {
             Ok(deployments) => outcome.deployments.extend(deployments),
@@ -186,13 +190,24 @@ pub fn apply(
     outcome
 }
 
-/// Applies what an entry says of one subject. If it does not fit, some of it may be written.
-pub fn apply_part(rows: &mut impl Rows, part: &Part) -> Result<Vec<Arc<DeploymentState>>, ApplyError> {
+/// Applies what an entry says of one subject. If it does not fit, some of it may be written. With a time,
+/// event logs get their share.
+pub fn apply_part(
+    rows: &mut impl Rows,
+    part: &Part,
+    logged_at: Option<Time>,
+) -> Result<Vec<Arc<DeploymentState>>, ApplyError> {
     match part {
         Part::Workflow(changes) => {
-            changes.iter().try_for_each(|change| run_rows::apply(rows, change).map(drop))?;
+            for change in changes {
+                let after = run_rows::apply(rows, change)?;
+                logged_at.map_or(Ok(()), |at| event_log::of_run(rows, at, change, &after))?;
+            }
         }
-        Part::Schedule(change) => drop(schedule::rows::apply(rows, change)?),
+        Part::Schedule(change) => {
+            logged_at.map_or(Ok(()), |at| event_log::of_schedule(rows, at, change))?;
+            schedule::rows::apply(rows, change)?;
+        }
         Part::Deployment(change) => return Ok(vec![deployment::rows::apply(rows, change)?]),
         Part::Semaphore(change) => semaphore::rows::apply(rows, change),
         Part::Standalone(changes) => {

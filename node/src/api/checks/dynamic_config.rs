@@ -487,7 +487,7 @@ fn switch(value: &Value) -> Result<bool, &'static str> {
 }
 
 /// A number of seconds, or numbers with units as in `1h30m` or `1.5s`.
-fn duration(value: &Value) -> Result<Duration, &'static str> {
+pub(crate) fn duration(value: &Value) -> Result<Duration, &'static str> {
     const EXPECTED: &str = "a duration such as 10s, 500ms or 1h30m";
     let text = match value {
         Value::Number(_) => return Duration::try_from_secs_f64(number(value)?).map_err(|_| EXPECTED),

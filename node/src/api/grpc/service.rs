@@ -6,6 +6,7 @@
 
 mod admission;
 mod methods;
+pub(crate) mod stream;
 
 use std::{
     convert::Infallible,
@@ -16,9 +17,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, future::BoxFuture};
+use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Request, Response, StatusCode};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, body::Body, server::NamedService};
 
 use crate::api::{
@@ -34,6 +35,7 @@ use crate::base::{tls::Remote, traces};
 
 pub const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 pub const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
+pub const EVENT_SERVICE: &str = "everlog.events.v1.EventService";
 pub const TEST_SERVICE: &str = "temporal.api.testservice.v1.TestService";
 
 /// How long a request's message may take to arrive.
@@ -75,6 +77,10 @@ impl Api {
         let Some(method) = methods::find(request.uri().path()) else {
             return wire::refusal(&unknown_method(request.uri().path()));
         };
+        if method.path == stream::PATH {
+            let pages = Box::pin(self.pages(request, encoding)).await;
+            return pages.map_or_else(|status| wire::refusal(&status), wire::stream);
+        }
         // The node that a client has called counts the call.
         let shared = self.shared.clone();
         let observer = if self.origin == Origin::Client { &*shared.observer } else { &NoObserver };
@@ -82,6 +88,21 @@ impl Api {
             Ok(message) => wire::answer(&message, encoding),
             Err(status) => wire::refusal(&status),
         }
+    }
+
+    async fn pages(
+        self,
+        request: Request<Body>,
+        encoding: Encoding,
+    ) -> Result<BoxStream<'static, Answer>, Status> {
+        let (head, body) = request.into_parts();
+        let remote = Remote::of(&head.extensions);
+        // Nothing of a stranger is read.
+        caller(&self.shared, stream::PATH, &head.headers, &remote).await?;
+        let mut held = self.shared.held.begin();
+        let message =
+            timeout(MESSAGE_WAIT_MAX, wire::read(body, encoding, REQUEST_BYTES_MAX, &mut held)).await;
+        stream::pages(self.shared, remote, &head.headers, message.map_err(|_| deadline_exceeded())??).await
     }
 
     async fn run(self, method: &'static Method, request: Request<Body>, encoding: Encoding) -> Answer {
@@ -266,4 +287,5 @@ macro_rules! named_service {
 
 named_service!(WorkflowApi, WORKFLOW_SERVICE);
 named_service!(OperatorApi, OPERATOR_SERVICE);
+named_service!(EventApi, EVENT_SERVICE);
 named_service!(TestApi, TEST_SERVICE);

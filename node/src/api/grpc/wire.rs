@@ -6,8 +6,10 @@
 //! the Go library that the real server runs on; clients match some of them.
 
 use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Frame;
 use tonic::{Status, body::Body};
 
 use crate::api::{
@@ -147,6 +149,26 @@ pub fn answer(message: &Bytes, encoding: Encoding) -> Response<Body> {
     if encoding == Encoding::Gzip {
         headers.insert(GRPC_ENCODING, HeaderValue::from_static("gzip"));
     }
+    response
+}
+
+/// The answer to a call with many messages, which end with an error.
+pub fn stream(messages: BoxStream<'static, Result<Bytes, Status>>) -> Response<Body> {
+    let frames = messages.map(|message| {
+        Ok::<_, Status>(match message {
+            Ok(message) => {
+                let length = (message.len() as u32).to_be_bytes();
+                Frame::data(Bytes::from([&[0][..], &length, &message].concat()))
+            }
+            Err(status) => {
+                let mut trailers = refusal(&status).into_parts().0.headers;
+                trailers.remove(CONTENT_TYPE);
+                Frame::trailers(trailers)
+            }
+        })
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
     response
 }
 

@@ -53,8 +53,8 @@ impl Style {
 }
 
 /// An answer.
-pub(super) fn answer(message: &DynamicMessage, style: Style) -> Response<Body> {
-    match json::write(message, style.writes_shorthand) {
+pub(super) fn of_json(json: Result<String, impl std::fmt::Display>, style: Style) -> Response<Body> {
+    match json {
         Ok(json) => written(StatusCode::OK, json, style),
         Err(error) => refusal(&Status::internal(format!("the answer cannot be written: {error}")), style),
     }

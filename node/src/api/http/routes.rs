@@ -9,7 +9,7 @@ use prost_reflect::{
 };
 
 use super::json::{Scalar, field_of, scalar_of_text};
-use crate::api::grpc::service::{OPERATOR_SERVICE, WORKFLOW_SERVICE};
+use crate::api::grpc::service::{EVENT_SERVICE, OPERATOR_SERVICE, WORKFLOW_SERVICE};
 
 /// The annotation that says it.
 const ANNOTATION: &str = "google.api.http";
@@ -76,7 +76,7 @@ pub(super) struct Routes {
 impl Routes {
     fn read(pool: &DescriptorPool) -> Result<Routes, String> {
         let mut routes = Routes { by_length: HashMap::new() };
-        for name in [WORKFLOW_SERVICE, OPERATOR_SERVICE] {
+        for name in [WORKFLOW_SERVICE, OPERATOR_SERVICE, EVENT_SERVICE] {
             let service = pool.get_service_by_name(name).ok_or_else(|| format!("{name} is unknown"))?;
             for method in service.methods() {
                 for route in of_method(pool, &method)? {

@@ -6,11 +6,12 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use crate::base::metrics::{KindLabel, Metrics};
 
 /// The last one has all other rows.
-const KINDS: [(&str, &[Kind]); 5] = [
+const KINDS: [(&str, &[Kind]); 6] = [
     ("state", &[Kind::Execution, Kind::Standalone, Kind::Schedule, Kind::Deployment, Kind::Semaphore]),
     ("history", &[Kind::History]),
     ("list", &[Kind::Visibility, Kind::Index, Kind::Tally, Kind::ScheduleList, Kind::StandaloneList]),
     ("wake", &[Kind::Wake, Kind::Owed, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake]),
+    ("event_log", &[Kind::EventLog, Kind::EventLogHead]),
     ("other", &[]),
 ];
 

@@ -9,7 +9,7 @@ use crate::{
 };
 
 const NAMESPACE: &str = "ns";
-const PLACE: Place = Place { slot: 0, index: 7, term: 3 };
+const PLACE: Place = Place { slot: 0, index: 7, term: 3, has_event_log: false };
 
 fn workflow(id: &str) -> Subject {
     Subject::Workflow(WorkflowKey::new(NAMESPACE, id))

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use everlog_engine::base::{audit::Attempt, token::TaskToken};
 use everlog_proto::{
     api::{enums::v1::NamespaceState, operatorservice::v1 as operator, workflowservice::v1::*},
+    events::v1::{ReadEventsRequest, UpdateEventLogRequest},
     prost::Message,
 };
 use tonic::Status;
@@ -333,6 +334,10 @@ requests! {
     RequestCancelNexusOperationExecutionRequest {}
     TerminateNexusOperationExecutionRequest {}
     DeleteNexusOperationExecutionRequest {}
+    UpdateEventLogRequest {}
+    ReadEventsRequest {
+        fn waits(&self) -> bool { self.wait }
+    }
     DescribeTaskQueueRequest {}
     ListTaskQueuePartitionsRequest {}
     UpdateTaskQueueConfigRequest {}

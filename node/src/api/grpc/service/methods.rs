@@ -14,10 +14,10 @@ use crate::api::{
     call::{Answer, Call, Scope},
     grpc::wire,
     methods::{
-        activity, activity_execution, activity_operations, batch, deployment, describe, history, namespace,
-        nexus_endpoint, nexus_operation, nexus_task, off, older_versioning, operator, pause, poll, query,
-        reset, schedule, start, system, task_queue, test_service, time_skipping, update, update_with_start,
-        visibility, worker, workflow, workflow_task,
+        activity, activity_execution, activity_operations, batch, deployment, describe, event_log, history,
+        namespace, nexus_endpoint, nexus_operation, nexus_task, off, older_versioning, operator, pause, poll,
+        query, reset, schedule, start, system, task_queue, test_service, time_skipping, update,
+        update_with_start, visibility, worker, workflow, workflow_task,
     },
 };
 use crate::base::audit::on_behalf;
@@ -229,6 +229,11 @@ methods! {
         "DeleteNexusEndpoint" => ADMIN open nexus_endpoint::delete,
         "GetNexusEndpoint" => READ open nexus_endpoint::get,
         "ListNexusEndpoints" => READ open nexus_endpoint::list,
+    ;
+    "everlog.events.v1.EventService":
+        "UpdateEventLog" => ADMIN scoped event_log::update,
+        "ReadEvents" => READ scoped event_log::read,
+        "StreamEvents" => READ scoped event_log::read,
     ;
     "temporal.api.testservice.v1.TestService":
         "LockTimeSkipping" => ADMIN open test_service::lock,

@@ -1,0 +1,197 @@
+//! What consumers read of a story, and what they are told when events are gone.
+
+use std::collections::BTreeMap;
+
+use expect_test::expect;
+
+use super::{
+    read::{Found, Page, Query, Start, heads},
+    *,
+};
+use crate::{
+    base::{
+        key::{SLOTS, SLOTS_PER_BLOCK},
+        limits::Limits,
+        reject::Reject,
+    },
+    subject::apart::{self, Place},
+    testing::{MemoryTables, Story},
+    visibility::Filter,
+};
+
+const STORY: &str = "
+    start     order type=Order
+    take      order
+    signal    order first
+    signal    order second
+    finish    order activity=a
+    start     other
+    take      order
+    fail-task order
+    schedule  job every=60s
+    wait      30s
+    terminate order
+    delete    other";
+const HOUR: Duration = Duration::from_secs(3600);
+const SHARDS: usize = 4;
+
+/// A replica that applies the story's entries one by one.
+struct Replica {
+    tables: MemoryTables,
+    entries: std::vec::IntoIter<Vec<u8>>,
+    now: Time,
+}
+
+fn blocks() -> Vec<u16> {
+    (0..SLOTS).step_by(SLOTS_PER_BLOCK.into()).collect()
+}
+
+impl Replica {
+    fn new() -> Replica {
+        let mut story = Story::new(Limits::default());
+        STORY.trim().lines().for_each(|line| story.tell(line));
+        let mut replica =
+            Replica { tables: MemoryTables::default(), entries: story.log.into_iter(), now: Time(0) };
+        replica.retain("ns", HOUR);
+        replica
+    }
+
+    fn retain(&mut self, namespace_id: &str, retention: Duration) {
+        let order = Order::Retain { namespace_id: namespace_id.into(), retention };
+        order.apply(&mut self.tables, &blocks()).unwrap();
+    }
+
+    /// Entries are a second apart.
+    fn apply(&mut self, entries: usize) {
+        for bytes in self.entries.by_ref().take(entries) {
+            self.now = self.now + Duration::from_secs(1);
+            let entry = crate::subject::entry::Entry::decode(&bytes).unwrap();
+            let bytes = crate::subject::entry::Entry { at: self.now, ..entry }.encode();
+            let place = Place { slot: 0, index: 0, term: 0, has_event_log: true };
+            assert_eq!(apart::apply(&mut self.tables, place, &bytes, None, |_| false).set_apart, []);
+        }
+    }
+
+    fn expire(&mut self, now: Time) {
+        for block in blocks() {
+            for head in heads(&self.tables, block).unwrap() {
+                if let Some(order) = head.expired(&self.tables, block, now).unwrap() {
+                    order.apply(&mut self.tables, &blocks()).unwrap();
+                }
+            }
+        }
+    }
+
+    fn page(&self, start: Start, filter: &str, events_max: usize) -> Result<Page, Reject> {
+        let query = Query {
+            namespace_id: "ns".into(),
+            start,
+            filter: filter.into(),
+            event_types: vec![],
+            events_max,
+        };
+        let (filter, blocks) = (Filter::parse(filter, &BTreeMap::new()).unwrap(), blocks());
+        let parts =
+            blocks.chunks(blocks.len() / SHARDS).map(|of| query.read(&self.tables, of, SHARDS, &filter));
+        Ok(query.merge(parts.collect::<Result<_, _>>()?))
+    }
+
+    fn rows(&self) -> usize {
+        self.tables.rows().keys().filter(|key| key[2] == Kind::EventLog as u8).count()
+    }
+}
+
+fn shown(events: &[Found]) -> String {
+    let line = |found: &Found| match &found.event {
+        Logged::History { event_type, .. } => {
+            format!("{} {:?}\n", found.run.workflow_id, EventType::try_from(*event_type).unwrap())
+        }
+        Logged::ScheduleAction { schedule_id, action } => {
+            format!("{schedule_id} starts {}\n", action.workflow_id)
+        }
+    };
+    events.iter().map(line).collect()
+}
+
+#[test]
+fn the_log_has_starts_ends_failures_signals_and_actions() {
+    let mut replica = Replica::new();
+    replica.apply(usize::MAX);
+    let read = |filter| shown(&replica.page(Start::Earliest, filter, 100).unwrap().events);
+    expect![[r#"
+        order WorkflowExecutionStarted
+        order WorkflowExecutionSignaled
+        order WorkflowExecutionSignaled
+        other WorkflowExecutionStarted
+        order WorkflowTaskFailed
+        job-2001-09-09T01:47:00Z WorkflowExecutionStarted
+        job starts job-2001-09-09T01:47:00Z
+        order WorkflowExecutionTerminated
+        other WorkflowExecutionTerminated
+    "#]]
+    .assert_eq(&read(""));
+    expect![[r#"
+        job-2001-09-09T01:47:00Z WorkflowExecutionStarted
+        job starts job-2001-09-09T01:47:00Z
+    "#]]
+    .assert_eq(&read("TemporalScheduledById = 'job'"));
+    expect![[r#"
+        order WorkflowExecutionTerminated
+    "#]]
+    .assert_eq(&read("WorkflowType = 'Order' AND ExecutionStatus != 'Running'"));
+}
+
+#[test]
+fn pages_of_any_size_have_each_event_once() {
+    for (events_max, filter) in [(1, ""), (2, ""), (5, ""), (1, "WorkflowType = 'Order'")] {
+        let (mut replica, mut read) = (Replica::new(), Vec::new());
+        let mut start = Start::At(replica.page(Start::Latest, filter, 1).unwrap().to);
+        loop {
+            replica.apply(4);
+            let page = replica.page(start, filter, events_max).unwrap();
+            assert!(page.events.len() <= events_max);
+            read.extend(page.events);
+            start = Start::At(page.to);
+            if page.is_caught_up && replica.entries.len() == 0 {
+                break;
+            }
+        }
+        read.sort_by_key(|found| found.at);
+        assert_eq!(read, replica.page(Start::Earliest, filter, 100).unwrap().events, "{events_max} {filter}");
+    }
+}
+
+#[test]
+fn only_a_cursor_that_has_missed_an_event_is_too_old() {
+    let mut replica = Replica::new();
+    let behind = Start::At(replica.page(Start::Latest, "", 1).unwrap().to);
+    replica.apply(1);
+    let (level, then) = (Start::At(replica.page(Start::Latest, "", 1).unwrap().to), replica.now);
+    replica.apply(usize::MAX);
+    let all = replica.page(behind.clone(), "", 100).unwrap().events;
+    replica.expire(then + HOUR);
+    assert!(matches!(replica.page(behind, "", 100), Err(Reject::OutOfRange(_))));
+    assert_eq!(replica.page(level, "", 100).unwrap().events, all[1..]);
+    assert_eq!(replica.page(Start::Earliest, "", 100).unwrap().events, all[1..]);
+    replica.expire(replica.now + HOUR);
+    assert_eq!(replica.rows(), 0);
+}
+
+#[test]
+fn a_log_that_was_off_says_so() {
+    let mut replica = Replica::new();
+    replica.apply(1);
+    let level = Start::At(replica.page(Start::Latest, "", 1).unwrap().to);
+    replica.retain("ns", 2 * HOUR);
+    assert!(replica.page(level.clone(), "", 1).is_ok(), "another retention is no gap");
+    replica.retain("ns", Duration::ZERO);
+    replica.retain("another", HOUR);
+    assert!(matches!(replica.page(level.clone(), "", 1), Err(Reject::FailedPrecondition(_))));
+    replica.apply(usize::MAX);
+    assert_eq!(replica.rows(), 1, "nothing is written meanwhile");
+    replica.retain("ns", HOUR);
+    assert!(matches!(replica.page(level, "", 1), Err(Reject::OutOfRange(_))));
+    assert_eq!(replica.page(Start::Earliest, "", 1).unwrap().events, []);
+    replica.expire(replica.now);
+    assert_eq!(replica.rows(), 0);
+}

@@ -1,0 +1,170 @@
+//! How a command calls the public API, of Everlog or of any other server that has it.
+
+use std::{
+    path::PathBuf,
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use clap::Args;
+use http_body_util::BodyExt as _;
+use prost::Message;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Request, Status, client::Grpc, metadata::AsciiMetadataValue};
+use tonic_prost::ProstCodec;
+
+use super::complain;
+use crate::base::{bounds::PEER_MESSAGE_BYTES_MAX, tls};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a call is repeated, unless its command runs for ever.
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub(super) struct Server {
+    /// The server's API. With several addresses, a call that fails goes to the next one.
+    #[arg(long, global = true, value_name = "HOST:PORT,..", value_delimiter = ',')]
+    #[arg(env = "TEMPORAL_ADDRESS", default_value = "127.0.0.1:7233")]
+    address: Vec<String>,
+    /// The namespace at that server.
+    #[arg(long, global = true, env = "TEMPORAL_NAMESPACE", default_value = "default")]
+    pub namespace: String,
+    /// An API key or a token for it.
+    #[arg(long, global = true, env = "TEMPORAL_API_KEY", hide_env_values = true)]
+    api_key: Option<String>,
+    /// It speaks TLS. The next two options say so too.
+    #[arg(long, global = true)]
+    tls: bool,
+    /// The authority that has signed its certificate, if the system does not know it.
+    #[arg(long, global = true, value_name = "FILE")]
+    tls_ca_path: Option<PathBuf>,
+    /// Your certificate for it.
+    #[arg(long, global = true, value_name = "FILE", requires = "tls_key_path")]
+    tls_cert_path: Option<PathBuf>,
+    /// The key of that certificate.
+    #[arg(long, global = true, value_name = "FILE", requires = "tls_cert_path")]
+    tls_key_path: Option<PathBuf>,
+}
+
+pub(super) struct Client {
+    pub namespace: String,
+    http: reqwest::Client,
+    origins: Vec<http::Uri>,
+    /// How many calls have failed: it chooses the origin.
+    failures: AtomicUsize,
+    authorization: Option<AsciiMetadataValue>,
+}
+
+impl Server {
+    pub(super) fn client(self) -> Result<Client> {
+        tls::prepare();
+        let read = |path: &PathBuf| std::fs::read(path).with_context(|| path.display().to_string());
+        let has_tls = self.tls || self.tls_ca_path.is_some() || self.tls_cert_path.is_some();
+        let mut http = reqwest::Client::builder().http2_prior_knowledge().connect_timeout(CONNECT_TIMEOUT);
+        if let Some(authority) = &self.tls_ca_path {
+            http = http.tls_certs_only(reqwest::Certificate::from_pem_bundle(&read(authority)?)?);
+        } else if !has_tls {
+            http = http.tls_certs_only([]);
+        }
+        if let (Some(certificate), Some(key)) = (&self.tls_cert_path, &self.tls_key_path) {
+            http =
+                http.identity(reqwest::Identity::from_pem(&[read(certificate)?, read(key)?].join(&b'\n'))?);
+        }
+        let scheme = if has_tls { "https" } else { "http" };
+        let origin = |address: &String| {
+            format!("{scheme}://{address}")
+                .parse::<http::Uri>()
+                .with_context(|| format!("`{address}` is no address"))
+        };
+        Ok(Client {
+            namespace: self.namespace,
+            http: http.no_proxy().build()?,
+            origins: self.address.iter().map(origin).collect::<Result<_>>()?,
+            failures: AtomicUsize::new(0),
+            authorization: self
+                .api_key
+                .map(|key| format!("Bearer {key}").parse::<AsciiMetadataValue>())
+                .transpose()?,
+        })
+    }
+}
+
+impl Client {
+    /// Calls a method that may be repeated, and repeats it for so long while its error may pass.
+    pub(super) async fn call<Answer: Message + Default + 'static>(
+        &self,
+        service: &str,
+        method: &str,
+        request: &(impl Message + Clone + 'static),
+        patience: Duration,
+    ) -> Result<Answer, Status> {
+        let (began, mut backoff) = (Instant::now(), Backoff::default());
+        loop {
+            let origin = &self.origins[self.failures.load(Ordering::Relaxed) % self.origins.len()];
+            let called =
+                timeout(CALL_TIMEOUT, self.once(origin, format!("/{service}/{method}"), request.clone()));
+            match called.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
+                Err(status) if may_pass(status.code()) && began.elapsed() < patience => {
+                    self.failures.fetch_add(1, Ordering::Relaxed);
+                    backoff.wait(&format!("{origin}: {}", status.message())).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    async fn once<Answer: Message + Default + 'static>(
+        &self,
+        origin: &http::Uri,
+        path: String,
+        message: impl Message + 'static,
+    ) -> Result<Answer, Status> {
+        let send = |request: http::Request<tonic::body::Body>| async move {
+            let lost = |error: reqwest::Error| {
+                Status::unavailable(anyhow::Error::new(error).root_cause().to_string())
+            };
+            let (head, body) = request.into_parts();
+            let request = self.http.post(head.uri.to_string()).headers(head.headers);
+            let response = request.body(body.collect().await?.to_bytes()).send().await.map_err(lost)?;
+            Ok::<_, Status>(http::Response::<reqwest::Body>::from(response))
+        };
+        let mut request = Request::new(message);
+        request.set_timeout(CALL_TIMEOUT);
+        if let Some(authorization) = &self.authorization {
+            request.metadata_mut().insert("authorization", authorization.clone());
+            // Temporal Cloud finds the namespace of an API key by this.
+            if let Ok(namespace) = self.namespace.parse::<AsciiMetadataValue>() {
+                request.metadata_mut().insert("temporal-namespace", namespace);
+            }
+        }
+        let grpc = Grpc::with_origin(tower::service_fn(send), origin.clone());
+        let mut grpc = grpc.max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
+        let path = path.try_into().map_err(|_| Status::internal("no path"))?;
+        Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
+    }
+}
+
+/// A connection that breaks shows as any of these.
+fn may_pass(code: Code) -> bool {
+    use Code::*;
+    matches!(
+        code,
+        Unavailable | DeadlineExceeded | ResourceExhausted | Cancelled | Unknown | Internal | Aborted
+    )
+}
+
+/// Pauses between tries, each twice as long as the one before.
+#[derive(Default)]
+pub(super) struct Backoff(Duration);
+
+impl Backoff {
+    pub(super) async fn wait(&mut self, why: &str) {
+        self.0 = (self.0 * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        complain(&format!("{why}; next try in {:?}", self.0));
+        sleep(self.0).await;
+    }
+}

@@ -1,0 +1,75 @@
+//! A webhook: batches of events, signed as the specification "Standard Webhooks" says, posted until they are taken.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use everlog_proto::events::v1::Event;
+use ring::{digest, hmac};
+
+use super::{Checkpoint, Sink};
+use crate::{
+    api::http::json_of_event,
+    base::{clock::Clock, tls},
+    cli::client::Backoff,
+};
+
+const BATCH_EVENTS_MAX: i32 = 100;
+const POST_TIMEOUT: Duration = Duration::from_secs(30);
+const KEY_BYTES_MIN: usize = 16;
+
+pub(super) struct Webhook {
+    http: reqwest::Client,
+    url: reqwest::Url,
+    key: hmac::Key,
+}
+
+impl Webhook {
+    pub(super) fn new(url: &str, secret: &str) -> Result<Webhook> {
+        tls::prepare();
+        let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is no URL"))?;
+        let key = STANDARD.decode(secret.trim_start_matches("whsec_")).context("the secret is not base64")?;
+        ensure!(key.len() >= KEY_BYTES_MIN, "the secret has less than {KEY_BYTES_MIN} bytes");
+        // A redirect may turn a post into a get, which would succeed without the events.
+        let http =
+            reqwest::Client::builder().timeout(POST_TIMEOUT).redirect(reqwest::redirect::Policy::none());
+        let http = match url.scheme() {
+            "https" => http,
+            "http" => http.tls_certs_only([]),
+            _ => anyhow::bail!("a webhook begins with https:// or http://"),
+        };
+        Ok(Webhook { http: http.build()?, url, key: hmac::Key::new(hmac::HMAC_SHA256, &key) })
+    }
+}
+
+#[tonic::async_trait]
+impl Sink for Webhook {
+    fn page_size(&self) -> i32 {
+        BATCH_EVENTS_MAX
+    }
+
+    async fn deliver(&mut self, events: &[Event], _: &mut Checkpoint) -> Result<()> {
+        let body = events.iter().map(|event| json_of_event(event, true)).collect::<Result<Vec<_>>>()?;
+        let body = format!(r#"{{"events":[{}]}}"#, body.join(","));
+        // The same for the same events, and only for these.
+        let ids: Vec<&str> = events.iter().map(|event| &*event.id).collect();
+        let id = digest::digest(&digest::SHA256, ids.join(" ").as_bytes());
+        let id: String = id.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        let mut backoff = Backoff::default();
+        loop {
+            let seconds = Clock::default().time().proto().seconds;
+            let signature = hmac::sign(&self.key, format!("{id}.{seconds}.{body}").as_bytes());
+            let post = (self.http.post(self.url.clone()).body(body.clone()))
+                .header("content-type", "application/json")
+                .header("webhook-id", &id)
+                .header("webhook-timestamp", seconds)
+                .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
+            let why = match post.send().await {
+                Ok(answer) if answer.status().is_success() => return Ok(()),
+                Ok(answer) => answer.status().to_string(),
+                Err(error) => anyhow::Error::new(error).root_cause().to_string(),
+            };
+            backoff.wait(&format!("the webhook fails: {why}")).await;
+        }
+    }
+}
