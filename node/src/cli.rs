@@ -31,6 +31,7 @@ pub mod dev;
 mod events;
 mod join;
 mod key;
+mod migrate;
 mod official;
 mod operator;
 mod replay;
@@ -78,6 +79,10 @@ enum Command {
     Audit(audit::Options),
     /// Follow the starts, ends, failures, signals and schedule actions of a namespace.
     Events(events::Options),
+    /// Bring running and closed workflows from another server, or from files.
+    Import(migrate::Import),
+    /// Write workflows to files.
+    Export(migrate::Export),
     /// Check that a worker still replays recorded histories.
     Replay(replay::Options),
     /// Show or check a configuration.
@@ -130,6 +135,8 @@ pub fn main() -> ExitCode {
         Command::Key(options) => key::run(options),
         Command::Audit(options) => audit::run(options),
         Command::Events(options) => events::run(options),
+        Command::Import(options) => migrate::import(options),
+        Command::Export(options) => migrate::export(options),
         Command::Replay(options) => replay::run(options),
         Command::Config { command } => show(command),
     };

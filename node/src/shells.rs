@@ -17,6 +17,7 @@ pub mod deployments;
 pub mod event_log;
 pub mod everlog;
 pub mod history;
+pub mod import;
 pub mod list;
 pub mod machine;
 pub mod members;

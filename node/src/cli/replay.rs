@@ -60,7 +60,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
 }
 
 /// A folder without histories is an error: such a check would prove nothing.
-fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
+pub(super) fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     if !fs::metadata(path)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }

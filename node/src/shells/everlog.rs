@@ -203,7 +203,7 @@ impl Application for Everlog {
             http: frontend.http(),
             ui: frontend.ui(&assets)?.merge(console::routes(router.clone(), node.clone(), &frontend)),
             handlers: Handlers {
-                internal: Arc::new(Answers { router, encryption: node.config.encryption.clone() }),
+                internal: Arc::new(Answers { router, node: node.clone() }),
                 forward: Arc::new(frontend.forwarded_routes()),
             },
             died: Box::pin(died(shards, queues.clone(), tasks)),
@@ -344,19 +344,22 @@ async fn follow_leaders(
 }
 
 struct Answers {
-    encryption: crate::base::encryption::Encryption,
+    node: Node,
     router: Router,
 }
 
 #[tonic::async_trait]
 impl InternalHandler for Answers {
     async fn backup(&self, base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        backup::stream(&self.router, base, self.encryption.clone()).await
+        backup::stream(&self.router, base, self.node.config.encryption.clone()).await
     }
 
     async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
         let request =
             NodeMessage::decode(&request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if matches!(request, NodeMessage::Import(_)) && self.node.disk_space.is_short() {
+            return Err(crate::api::status::no_room());
+        }
         let reply: NodeReply = messages::answer(&self.router, request).await;
         Ok(reply.encode())
     }

@@ -53,6 +53,7 @@ use crate::{
         batches::Leftover,
         console,
         event_log::EventLogRequest,
+        import::ImportedRun,
         list::ListQuery,
         members,
         nexus::NexusDispatch,
@@ -201,6 +202,13 @@ pub enum NodeMessage {
         shard: u16,
         request: EventLogRequest,
     },
+    /// A run of another server, for any node.
+    Import(ImportedRun),
+    /// The same, for the leader of its shard.
+    ImportHere {
+        run: ImportedRun,
+        attempt: Option<Box<Attempt>>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -232,6 +240,9 @@ pub enum NodeReply {
     Audit(Vec<AuditRecord>),
     StoredBytes(u64),
     Events(Page),
+    Imported {
+        is_new: bool,
+    },
 }
 
 /// A task on its way to a worker.

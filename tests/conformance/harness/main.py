@@ -11,7 +11,7 @@ import sys
 from harness import cargo, servers
 from harness.report import Report, known_differences
 
-PARTS = ("differential", "sdk", "cli", "replay", "examples", "security")
+PARTS = ("differential", "sdk", "cli", "replay", "examples", "security", "migration")
 # Only if they are asked for: they need a browser, Prometheus, or a quiet machine.
 MORE_PARTS = ("ui", "operations", "flood")
 
@@ -27,9 +27,9 @@ def main() -> int:
         runner.prepare()
     with contextlib.ExitStack() as stack:
         subject = judge = None
-        if set(options.parts) - {"operations", "security", "flood"}:
+        if set(options.parts) - {"operations", "security", "flood", "migration"}:
             subject = stack.enter_context(subject_server(options))
-        if any(part in options.parts for part in ("differential", "cli", "examples")):
+        if any(part in options.parts for part in ("differential", "cli", "examples", "migration")):
             judge = stack.enter_context(judge_server(options))
         for part in options.parts:
             run_part(part, judge, subject, options, report)
@@ -62,6 +62,7 @@ def parse(arguments):
     parser.add_argument(
         "--timeout-scale", type=float, default=1.0, help="multiplies deadlines on slow machines"
     )
+    parser.add_argument("--workflows", type=int, default=32, help="running workflows that the part migration moves")
     parser.add_argument("--shots", metavar="FOLDER", help="where the part ui leaves pictures of its pages")
     parser.add_argument("--show", action="store_true", help="print the judge's transcript of every script")
     parser.add_argument("--common", action="store_true", help="at the end, list the differences by frequency")

@@ -14,6 +14,7 @@ pub mod continue_as_new;
 pub mod delete;
 pub mod deliver;
 pub mod external;
+pub mod import;
 pub mod nexus;
 pub mod options;
 pub mod pause;
@@ -146,6 +147,7 @@ pub fn decide(turn: &mut Turn<'_>, call: u64, request: &Request) -> Decided {
         | Request::SignalWithStart(_)
         | Request::UpdateWithStart { .. }
         | Request::Reset { .. }
+        | Request::Import(_)
         | Request::Read { .. }
         | Request::Watch { .. } => {
             Err(Reject::Internal(format!("{} is not decided by a run", request.kind())))

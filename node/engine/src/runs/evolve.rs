@@ -179,6 +179,7 @@ fn keep(execution: &mut Execution, record: &Record) {
         R::SetBack(now) => execution.set_back(*now),
         #[cfg(feature = "next-release")]
         R::SignalBytes(bytes) => execution.signal_bytes += bytes,
+        R::Superseded => {}
         R::Deleted => execution.deleted = true,
         R::RoutedBy(revision) => execution.versioning.revision = *revision,
 

@@ -225,6 +225,8 @@ pub enum Record {
         at: Time,
         failure: Proto<Failure>,
     },
+    /// This run was imported after a later one, which stays the workflow's current run.
+    Superseded,
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

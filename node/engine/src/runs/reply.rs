@@ -55,6 +55,9 @@ pub enum Reply {
     ActivityOptions(Box<ActivityOptions>),
     /// The options that the workflow has now.
     WorkflowOptions(Box<WorkflowExecutionOptions>),
+    Imported {
+        is_new: bool,
+    },
     /// The run that a reset has made.
     Reset {
         run_id: String,

@@ -27,7 +27,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{codec::Proto, token::TaskToken},
     deployment::WorkerVersion,
-    runs::message::{Message, Outcome, Subject},
+    runs::{
+        decide::import::Import,
+        message::{Message, Outcome, Subject},
+    },
 };
 
 /// What whoever watches a run wants to hear of.
@@ -84,6 +87,8 @@ pub enum Request {
         request: Box<ResetWorkflowExecutionRequest>,
         to: Option<ResetTo>,
     },
+    /// Begins a run with the history that another server has written.
+    Import(Box<Import>),
     UpdateOptions(Box<UpdateWorkflowExecutionOptionsRequest>),
     PauseWorkflow(Box<PauseWorkflowExecutionRequest>),
     UnpauseWorkflow(Box<UnpauseWorkflowExecutionRequest>),
@@ -288,6 +293,7 @@ impl Request {
             Request::PollUpdate { .. } => "poll_update",
             Request::UpdateWithStart { .. } => "update_with_start",
             Request::Reset { .. } => "reset",
+            Request::Import(_) => "import",
             Request::UpdateOptions(_) => "update_options",
             Request::PauseWorkflow(_) => "pause_workflow",
             Request::UnpauseWorkflow(_) => "unpause_workflow",

@@ -17,7 +17,7 @@ use crate::{
     runs::{
         evolve::evolve_change,
         execution::Execution,
-        fact::{Change, Event, Fact},
+        fact::{Change, Event, Fact, Record},
         todo::{self, OwedRow},
     },
     visibility::{Row as ListRow, index},
@@ -54,7 +54,7 @@ fn write(
     change: &Change,
 ) -> Result<(), CodecError> {
     let run = &change.run;
-    if before.is_none() {
+    if before.is_none() && (after.is_running() || !change.facts.contains(&Fact::Record(Record::Superseded))) {
         rows.upsert(current_key(&run.workflow), run.run_id.as_bytes().to_vec());
     }
     let events: Vec<&Event> = change.facts.iter().filter_map(event_of).collect();

@@ -1,6 +1,7 @@
 //! A workflow in memory: the runs of one workflow id, and who watches them.
 
 mod decide;
+mod import;
 mod repeated;
 mod reset;
 

@@ -310,7 +310,7 @@ impl Story {
         let _ = writeln!(self.told, "{text}");
     }
 
-    fn request(&mut self, id: &str, request: Request) -> Result<Reply, Reject> {
+    pub fn request(&mut self, id: &str, request: Request) -> Result<Reply, Reject> {
         let call = self.call(id, request);
         self.replies.remove(&call).unwrap_or(Ok(Reply::Done))
     }

@@ -56,7 +56,7 @@ pub fn routes<A: proto::admin_server::Admin>(peers: &Peers, inbox: Arc<dyn Inbox
     let peer = proto::peer_server::PeerServer::new(PeerService { peers: peers.clone(), inbox })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let admin = proto::admin_server::AdminServer::new(admin);
+    let admin = proto::admin_server::AdminServer::new(admin).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let passing_on = middleware::from_fn_with_state(peers.clone(), passed_on);
     let peers = peers.clone();
     let router = Routes::new(peer).add_service(admin).into_axum_router().fallback_service(tower::service_fn(

@@ -12,8 +12,8 @@ use futures::{FutureExt as _, future::BoxFuture};
 use super::{HandedOut, NodeMessage, NodeReply};
 use crate::base::audit::on_behalf;
 use crate::shells::{
-    apart, ask, audit, backup, barrier, batches, cluster, console, deployments, event_log, history, list,
-    members, messenger, nexus,
+    apart, ask, audit, backup, barrier, batches, cluster, console, deployments, event_log, history, import,
+    list, members, messenger, nexus,
     router::{Place, Router},
     workers,
 };
@@ -157,6 +157,10 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
             }
             NodeMessage::EventLog { shard, request } => {
                 event_log::answer(router, shard, request).await.unwrap_or_else(NodeReply::Reject)
+            }
+            NodeMessage::Import(run) => import::anywhere(router, run).await.unwrap_or_else(NodeReply::Reject),
+            NodeMessage::ImportHere { run, attempt } => {
+                import::here(router, run, attempt).await.unwrap_or_else(NodeReply::Reject)
             }
             NodeMessage::Record(acts) => audit::write(router, cluster::CLUSTER_SHARD, acts, Vec::new())
                 .await

@@ -7,6 +7,7 @@ use crate::testing::{check, check_with};
 mod children;
 mod closed;
 mod core;
+mod imports;
 mod nexus;
 mod pauses;
 mod resets;

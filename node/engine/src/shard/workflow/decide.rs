@@ -147,6 +147,7 @@ impl Batch<RunChanges> {
                 Ok(None)
             }
             Request::Reset { request, to } => self.reset(workflow, request, to.as_ref(), stamp, world),
+            Request::Import(import) => self.import(workflow, import, stamp, world).map(Some),
             Request::Read { run_id } => {
                 let run_id = find_run(workflow, run_id, world)?;
                 Ok(workflow.state(&run_id).map(Reply::State))
@@ -388,7 +389,7 @@ impl Batch<RunChanges> {
     }
 
     /// Adds facts to the run's change of this batch, and makes the state the one to decide on next.
-    fn keep(
+    pub(super) fn keep(
         &mut self,
         workflow: &mut Workflow,
         mut execution: Shared<Execution>,

@@ -1,0 +1,223 @@
+//! Where runs come from: any server with the public API, or files.
+
+use std::{
+    fmt, fs,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::Args;
+use everlog_engine::base::{
+    event::{event_type, is_close},
+    time::Time,
+};
+use everlog_proto::api::{
+    common::v1::WorkflowExecution,
+    enums::v1::{PendingWorkflowTaskState, WorkflowExecutionStatus},
+    history::v1::{History, history_event::Attributes},
+    workflowservice::v1::{
+        DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse,
+        GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
+        ListWorkflowExecutionsRequest, ListWorkflowExecutionsResponse,
+    },
+};
+
+use crate::{
+    api::{grpc::service::WORKFLOW_SERVICE, http::message_of_json},
+    cli::{
+        client::{Client, PATIENCE},
+        replay::files_in,
+    },
+    shells::import::EVENTS_MAX,
+};
+
+/// Not `json`: tools that replay a folder take those for histories.
+pub(super) const DESCRIPTION_EXTENSION: &str = "description";
+/// The longest time-out of a workflow task, and a little more.
+const TASK_PATIENCE: Duration = Duration::from_secs(130);
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Args)]
+pub(super) struct Selection {
+    /// Only the runs of this workflow.
+    #[arg(long, value_name = "ID", conflicts_with = "query")]
+    workflow_id: Option<String>,
+    /// Only the runs that match this query, as in `temporal workflow list --query`.
+    #[arg(long)]
+    query: Option<String>,
+}
+
+pub(super) enum Source {
+    Server(Client, Selection),
+    Files(Vec<PathBuf>),
+}
+
+/// As much of a run as decides its turn.
+#[derive(Default)]
+pub(super) struct Listed {
+    pub execution: WorkflowExecution,
+    /// A workflow id.
+    pub parent: Option<String>,
+    /// Runs of one workflow id end in their order. Their starts do not tell: a reset copies one.
+    pub end: Time,
+    file: PathBuf,
+}
+
+/// A run at one moment.
+pub(super) struct Run {
+    pub execution: WorkflowExecution,
+    pub history: History,
+    pub description: DescribeWorkflowExecutionResponse,
+}
+
+impl fmt::Display for Listed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.execution {
+            WorkflowExecution { run_id, .. } if run_id.is_empty() => write!(f, "{}", self.file.display()),
+            WorkflowExecution { workflow_id, run_id } => write!(f, "{workflow_id:?}, run {run_id}"),
+        }
+    }
+}
+
+impl Source {
+    pub(super) async fn list(&self) -> Result<Vec<Listed>> {
+        let paths = match self {
+            Source::Server(client, selection) => return list(client, selection).await,
+            Source::Files(paths) => paths,
+        };
+        let mut listed = Vec::new();
+        for path in paths {
+            listed.extend(
+                files_in(path).with_context(|| path.display().to_string())?.into_iter().map(list_file),
+            );
+        }
+        Ok(listed)
+    }
+
+    pub(super) async fn read(&self, listed: &Listed) -> Result<Run> {
+        match self {
+            Source::Server(client, _) => read(client, &listed.execution).await,
+            Source::Files(_) => read_file(&listed.file),
+        }
+    }
+}
+
+async fn list(client: &Client, selection: &Selection) -> Result<Vec<Listed>> {
+    let of_id = |id: &String| format!("WorkflowId = '{}'", id.replace('\\', "\\\\").replace('\'', "''"));
+    let query = selection.workflow_id.as_ref().map(of_id).or(selection.query.clone()).unwrap_or_default();
+    let mut request =
+        ListWorkflowExecutionsRequest { namespace: client.namespace.clone(), query, ..Default::default() };
+    // A run that ends meanwhile is listed twice.
+    let mut runs = std::collections::BTreeMap::new();
+    loop {
+        let page: ListWorkflowExecutionsResponse = call(client, "ListWorkflowExecutions", &request).await?;
+        for info in page.executions {
+            let execution = info.execution.unwrap_or_default();
+            let parent = info.parent_execution.map(|parent| parent.workflow_id);
+            let end = info.close_time.as_ref().map_or(Time::NEVER, Time::from_proto);
+            runs.insert(execution.run_id.clone(), Listed { execution, parent, end, file: PathBuf::new() });
+        }
+        request.next_page_token = page.next_page_token;
+        if request.next_page_token.is_empty() {
+            return Ok(runs.into_values().collect());
+        }
+    }
+}
+
+/// The description, and the history as long as it was then.
+async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
+    let (namespace, named) = (client.namespace.clone(), Some(execution.clone()));
+    let describe =
+        DescribeWorkflowExecutionRequest { namespace: namespace.clone(), execution: named.clone() };
+    let began = Instant::now();
+    let (length, description) = loop {
+        let description: DescribeWorkflowExecutionResponse =
+            call(client, "DescribeWorkflowExecution", &describe).await?;
+        let info = description.workflow_execution_info.as_ref().context("the source does not describe it")?;
+        let is_open =
+            matches!(info.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused);
+        let task = description.pending_workflow_task.as_ref().filter(|_| is_open);
+        // What arrives while a worker has the task is in no history yet.
+        if task.is_none_or(|task| task.state() != PendingWorkflowTaskState::Started) {
+            break (usize::try_from(info.history_length)?, description);
+        }
+        ensure!(began.elapsed() < TASK_PATIENCE, "a worker keeps its workflow task: stop the workers first");
+        tokio::time::sleep(LOOK_EVERY).await;
+    };
+    ensure!(length <= EVENTS_MAX, "it has more than {EVENTS_MAX} events");
+    let mut request =
+        GetWorkflowExecutionHistoryRequest { namespace, execution: named, ..Default::default() };
+    let mut events = Vec::new();
+    while events.len() < length {
+        let page: GetWorkflowExecutionHistoryResponse =
+            call(client, "GetWorkflowExecutionHistory", &request).await?;
+        events.extend(page.history.unwrap_or_default().events);
+        request.next_page_token = page.next_page_token;
+        ensure!(
+            events.len() >= length || !request.next_page_token.is_empty(),
+            "the source keeps events back"
+        );
+    }
+    events.truncate(length);
+    Ok(Run { execution: execution.clone(), history: History { events }, description })
+}
+
+async fn call<Answer: prost::Message + Default + 'static>(
+    client: &Client,
+    method: &str,
+    request: &(impl prost::Message + Clone + 'static),
+) -> Result<Answer> {
+    let answer = client.call(WORKFLOW_SERVICE, method, request, PATIENCE).await;
+    answer.map_err(|status| anyhow!("the source says: {}", status.message()))
+}
+
+/// A file that cannot be read says so when it has its turn.
+fn list_file(file: PathBuf) -> Listed {
+    let Ok(Run { execution, history, .. }) = read_file(&file) else {
+        return Listed { file, ..Listed::default() };
+    };
+    let parent = match history.events.first().and_then(|event| event.attributes.as_ref()) {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.parent_workflow_execution.clone(),
+        _ => None,
+    };
+    let end =
+        history.events.last().filter(|event| is_close(event_type(event))).and_then(|event| event.event_time);
+    let end = end.as_ref().map_or(Time::NEVER, Time::from_proto);
+    Listed { execution, parent: parent.map(|parent| parent.workflow_id), end, file }
+}
+
+fn read_file(file: &Path) -> Result<Run> {
+    let history: History =
+        message_of_json(&fs::read_to_string(file)?).map_err(|why| anyhow!("not a history: {why}"))?;
+    let beside = file.with_extension(DESCRIPTION_EXTENSION);
+    let description: DescribeWorkflowExecutionResponse = match beside.try_exists()? {
+        true => message_of_json(&fs::read_to_string(beside)?)
+            .map_err(|why| anyhow!("not a description: {why}"))?,
+        false => Default::default(),
+    };
+    let described = description.workflow_execution_info.as_ref().and_then(|info| info.execution.clone());
+    let execution = described.map_or_else(|| named_by(&history), Ok)?;
+    Ok(Run { execution, history, description })
+}
+
+/// The run that a history is of: the one that it began with, or that its last reset made.
+fn named_by(history: &History) -> Result<WorkflowExecution> {
+    let mut named = WorkflowExecution::default();
+    for event in &history.events {
+        match &event.attributes {
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
+                (named.workflow_id, named.run_id) =
+                    (a.workflow_id.clone(), a.original_execution_run_id.clone());
+            }
+            Some(Attributes::WorkflowTaskFailedEventAttributes(a)) if !a.new_run_id.is_empty() => {
+                named.run_id.clone_from(&a.new_run_id);
+            }
+            _ => {}
+        }
+    }
+    if named.workflow_id.is_empty() || named.run_id.is_empty() {
+        bail!("the history does not name its workflow and its run");
+    }
+    Ok(named)
+}

@@ -1,0 +1,1 @@
+"""Running workflows move from the real server to ours."""
