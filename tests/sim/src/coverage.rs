@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// What has to come up in a few hundred seeds, or a green run says little.
-const REQUIRED: [&str; 103] = [
+const REQUIRED: [&str; 105] = [
     "an activity waited for a slot",
     "a workflow waited for a slot",
     "a buffered event got its place",
@@ -16,6 +16,8 @@ const REQUIRED: [&str; 103] = [
     "a sender did not hear what became of its message",
     "a signal reached another workflow",
     "a close met an event that its worker had not seen",
+    "a closed run sent a signal",
+    "a closed run started a child",
     "a completion had a bad command",
     "a completion that closes was refused or got lost",
     "a deployment changed its current version",

@@ -23,7 +23,7 @@ use everlog_proto::api::{
     common::v1::{
         ActivityType, Payload, Payloads, RetryPolicy, SearchAttributes, WorkflowExecution, WorkflowType,
     },
-    enums::v1::{CommandType, EventType},
+    enums::v1::{CommandType, EventType, ParentClosePolicy},
     failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo},
     history::v1::{HistoryEvent, history_event::Attributes},
     taskqueue::v1::TaskQueue,
@@ -418,7 +418,7 @@ impl<'a> Machine<'a> {
                 let id = format!("{}-c{index}", self.name);
                 let Some(child) = self.children.get_mut(&index) else {
                     self.children.insert(index, Child::default());
-                    start_child(&id, *program, out);
+                    start_child(&id, *program, ParentClosePolicy::Unspecified, out);
                     return false;
                 };
                 if child.run_id.is_some() && !child.signaled {
@@ -430,6 +430,12 @@ impl<'a> Machine<'a> {
                     self.input.result.push(format!("c{index}={outcome}"));
                 }
                 outcome.is_some()
+            }
+            Step::AbandonedChild { program } => {
+                let id = format!("{}-c{index}", self.name);
+                start_child(&id, *program, ParentClosePolicy::Abandon, out);
+                signal_child(&id, &format!("x-{index}"), out);
+                true
             }
             Step::Operation { program, failures } => {
                 let Some(operation) = self.operations.get(&index) else {
@@ -537,12 +543,13 @@ impl<'a> Machine<'a> {
     }
 }
 
-fn start_child(id: &str, program: usize, out: &mut Advance) {
+fn start_child(id: &str, program: usize, policy: ParentClosePolicy, out: &mut Advance) {
     let attributes = StartChildWorkflowExecutionCommandAttributes {
         workflow_id: id.to_owned(),
         workflow_type: Some(WorkflowType { name: "Program".into() }),
         task_queue: Some(TaskQueue { name: QUEUE.into(), ..Default::default() }),
         input: Some(Input { program, ..Input::default() }.encode()),
+        parent_close_policy: policy as i32,
         ..Default::default()
     };
     let kind = CommandType::StartChildWorkflowExecution;

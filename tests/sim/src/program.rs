@@ -40,6 +40,10 @@ pub enum Step {
         program: usize,
         signals: usize,
     },
+    /// Starts a child that outlives the run, sends it a signal, and goes on at once: often to the run's end.
+    AbandonedChild {
+        program: usize,
+    },
     /// A Nexus operation, carried out by a workflow or answered at once, by a handler that is unavailable so
     /// often before.
     Operation {
@@ -80,7 +84,7 @@ impl Program {
 
     fn draw_child(random: &mut Random, signals: usize) -> Program {
         let mut program = Program { failing_runs: 0, ..Program::draw(random, true) };
-        program.steps.retain(|step| !matches!(step, Step::Child { .. } | Step::Operation { .. }));
+        program.steps.retain(|step| !step.starts_another());
         if signals > 0 {
             program.steps.push(Step::Signals(signals));
         }
@@ -100,9 +104,7 @@ impl Program {
     /// Whether each of its runs comes to its end again from any point, with the signals that it has got: no race
     /// may leave out one that is needed after the other end of it.
     pub fn can_be_reset(&self) -> bool {
-        let is_open = |step: &Step| {
-            matches!(step, Step::SignalOrTimer(_) | Step::Child { .. } | Step::Operation { .. })
-        };
+        let is_open = |step: &Step| matches!(step, Step::SignalOrTimer(_)) || step.starts_another();
         self.failing_runs == 0 && !self.steps.iter().any(is_open)
     }
 
@@ -156,7 +158,7 @@ impl Program {
                         return Err(format!("{word} ended the race of step {index}"));
                     }
                 }
-                Step::ContinueAsNew => {}
+                Step::ContinueAsNew | Step::AbandonedChild { .. } => {}
                 Step::Operation { program, .. } => {
                     let word = words.next().ok_or("the result ends too early")?;
                     let result = word
@@ -202,6 +204,11 @@ pub fn add_children(programs: &mut Vec<Program>, random: &mut Random) {
             next += 1;
             children.push(Program::draw_child(random, *signals));
         }
+        if let Step::AbandonedChild { program } = step {
+            *program = next;
+            next += 1;
+            children.push(Program::draw_child(random, 1));
+        }
         if let Step::Operation { program: Some(program), .. } = step {
             *program = next;
             next += 1;
@@ -219,9 +226,13 @@ fn expect_word(found: Option<&str>, expected: &str) -> Result<(), String> {
 }
 
 impl Step {
+    fn starts_another(&self) -> bool {
+        matches!(self, Step::Child { .. } | Step::AbandonedChild { .. } | Step::Operation { .. })
+    }
+
     fn draw(random: &mut Random, without_waits: bool) -> Step {
         loop {
-            return match random.below(18) {
+            return match random.below(19) {
                 0..=4 => {
                     let count = random.between(1, 3);
                     Step::Activities((0..count).map(|_| ActivitySpec::draw(random)).collect())
@@ -244,6 +255,7 @@ impl Step {
                     failures: random.below(3) as i32,
                 },
                 14 | 15 => Step::Child { program: 0, signals: random.below(3) },
+                18 => Step::AbandonedChild { program: 0 },
                 _ => continue,
             };
         }

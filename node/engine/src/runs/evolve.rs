@@ -213,6 +213,13 @@ fn keep(execution: &mut Execution, record: &Record) {
         R::ChildTold { initiated_event_id } => {
             child::change(execution, *initiated_event_id, |child| child.told_of_close = true)
         }
+        R::ChildStarted { initiated_event_id, run_id } => {
+            child::change(execution, *initiated_event_id, |child| child::runs(child, run_id))
+        }
+        R::ExternalTold { initiated_event_id } => {
+            execution.externals.signals.remove(initiated_event_id);
+            execution.externals.cancels.remove(initiated_event_id);
+        }
         R::ChildElsewhere { initiated_event_id } => {
             child::change(execution, *initiated_event_id, |child| child.is_elsewhere = true)
         }

@@ -227,6 +227,15 @@ pub enum Record {
     },
     /// This run was imported after a later one, which stays the workflow's current run.
     Superseded,
+    /// An abandoned child was created after its parent had closed.
+    ChildStarted {
+        initiated_event_id: i64,
+        run_id: String,
+    },
+    /// A signal or cancel request of this closed run has arrived, or never can.
+    ExternalTold {
+        initiated_event_id: i64,
+    },
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

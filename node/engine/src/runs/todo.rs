@@ -1,6 +1,6 @@
 //! What a state still owes: computed, never stored, so a new leader needs no recovery of its own.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use everlog_proto::api::enums::v1::ParentClosePolicy;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use crate::{
     },
     runs::{
         decide::{update, workflow_task},
-        execution::{Activity, Execution},
+        execution::{Activity, Execution, Externals},
         message::Subject,
         nexus::{Attempts, Owed, callback},
         volatile::{QUERY_PATIENCE, QueryState, Volatile},
@@ -99,12 +99,12 @@ pub fn messages(execution: &Execution) -> Vec<Subject> {
         return subjects;
     }
     let callbacks = callback::owed(execution).map(|(delivery, _)| Subject::Callback(delivery));
+    subjects.extend(execution.externals.signals.keys().map(|id| Subject::Signal(*id)));
+    subjects.extend(execution.externals.cancels.keys().map(|id| Subject::Cancel(*id)));
     if execution.is_running() {
         subjects.extend(callbacks);
         let unstarted = execution.children.iter().filter(|(_, child)| !child.is_started());
-        subjects.extend(unstarted.map(|(id, _)| Subject::Child(*id)));
-        subjects.extend(execution.externals.signals.keys().map(|id| Subject::Signal(*id)));
-        subjects.extend(execution.externals.cancels.keys().map(|id| Subject::Cancel(*id)));
+        subjects.splice(..0, unstarted.map(|(id, _)| Subject::Child(*id)));
         subjects.extend(execution.parent.holds.then_some(Subject::Release));
         // A run needs no slot before it has work for a worker.
         let has_work = execution.tasks.has_first || !execution.updates.admitted.is_empty();
@@ -121,13 +121,15 @@ pub fn messages(execution: &Execution) -> Vec<Subject> {
     if planted::is(Bug::MessagesOfClosedRunForgotten) {
         return subjects;
     }
-    let left = execution.children.iter().filter(|(_, child)| {
-        // Where a reset has ended the run, its children belong to the run that the reset made, or to nobody.
-        !child.told_of_close
-            && !execution.is_ended_by_reset()
-            && (child.policy() != ParentClosePolicy::Abandon || !child.is_started())
-    });
-    subjects.extend(left.map(|(id, _)| Subject::ChildOfClosed(*id)));
+    // Where a reset has ended the run, its children belong to the run that the reset made, or to nobody.
+    let left =
+        execution.children.iter().filter(|(_, child)| !child.told_of_close && !execution.is_ended_by_reset());
+    subjects.extend(left.filter_map(|(id, child)| match child.policy() {
+        ParentClosePolicy::Abandon if !child.is_started() => Some(Subject::Child(*id)),
+        // One that was started after the close is released before its parent can be deleted.
+        ParentClosePolicy::Abandon => (child.started_event_id == 0).then_some(Subject::ChildOfClosed(*id)),
+        _ => Some(Subject::ChildOfClosed(*id)),
+    }));
     subjects.extend(execution.parent.report.as_ref().map(|_| Subject::Parent));
     subjects.extend(callbacks);
     subjects
@@ -150,7 +152,33 @@ pub fn due_messages(execution: &Execution, now: Time) -> Vec<Subject> {
         };
         attempts.is_none_or(|attempts| attempts.next_time <= now)
     });
+    if !execution.children.is_empty() && *execution.externals != Externals::default() {
+        keep_order(execution, &mut subjects);
+    }
     subjects
+}
+
+/// Messages overtake each other. So a child hears of its start, then of signals and cancel requests, then of its
+/// parent's close: each waits for those before it.
+fn keep_order(execution: &Execution, subjects: &mut Vec<Subject>) {
+    let Externals { signals, cancels } = &*execution.externals;
+    let rank = |subject: &Subject| match subject {
+        Subject::Child(id) => Some((&execution.children.get(id)?.initiated.workflow_id, 0_u8)),
+        Subject::Signal(id) => {
+            Some((&signals.get(id)?.initiated.workflow_execution.as_ref()?.workflow_id, 1))
+        }
+        Subject::Cancel(id) => {
+            Some((&cancels.get(id)?.initiated.workflow_execution.as_ref()?.workflow_id, 1))
+        }
+        Subject::ChildOfClosed(id) => Some((&execution.children.get(id)?.initiated.workflow_id, 2)),
+        _ => None,
+    };
+    let mut first = BTreeMap::new();
+    for (to, rank) in subjects.iter().filter_map(rank) {
+        let first = first.entry(to).or_insert(rank);
+        *first = rank.min(*first);
+    }
+    subjects.retain(|subject| rank(subject).is_none_or(|(to, rank)| first.get(to) == Some(&rank)));
 }
 
 /// Whether the run owes something to the world: a task, now or as soon as a back-off passes, or a message.

@@ -279,6 +279,16 @@ def started_and_canceled_at_once(t):
     t.step(complete_workflow())
 
 
+@script(seconds=2)
+def abandoned_by_the_last_task(t):
+    """The judge never starts it."""
+    t.start()
+    t.step(start_child(t, parent_close_policy="PARENT_CLOSE_POLICY_ABANDON"), complete_workflow())
+    t.sleep(1)
+    t.settle()
+    t.describe(t.other("child"))
+
+
 @script
 def refused_attributes(t):
     """What a command lacks or has too much of."""

@@ -81,11 +81,12 @@ def signaling_children_only(t):
 
 @script
 def signaled_and_closed(t):
-    """What becomes of a signal whose sender closes with the same task."""
+    """A signal whose sender closes with the same task: the judge loses it."""
     other(t)
     t.start()
     t.step(signal_external(t), complete_workflow())
     t.sleep(1)
+    t.settle()
 
 
 @script

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use everlog_proto::api::{
-    enums::v1::{EventType, WorkflowExecutionStatus as Status},
+    enums::v1::{EventType, ParentClosePolicy, WorkflowExecutionStatus as Status},
     history::v1::history_event::Attributes,
 };
 
@@ -63,8 +63,15 @@ fn check_child(evidence: &Evidence<'_>, parent: &Run, asked: i64, child: Option<
             _ => return wrong(format!("its run {run_id} is not there")),
         }
     }
-    let Some(child) = child else { return Ok(()) };
-    if parent.execution.status() == Status::Completed && ends != 1 {
+    let is_abandoned = matches!(
+        &parent.events[asked as usize - 1].attributes,
+        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a))
+            if a.parent_close_policy() == ParentClosePolicy::Abandon
+    );
+    let Some(child) = child else {
+        return if is_abandoned { wrong("it never began".into()) } else { Ok(()) };
+    };
+    if parent.execution.status() == Status::Completed && ends != 1 && !is_abandoned {
         return wrong("its parent did not hear of its end".into());
     }
     let last = evidence.of(child.workflow()).last();

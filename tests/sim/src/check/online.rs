@@ -68,6 +68,8 @@ fn count(sim: &mut Sim, change: &Change) {
                 let last = copied.last().map_or(0, |copied| copied.last_event_id);
                 count_applied_again(sim, change, last);
             }
+            Fact::Record(Record::ChildStarted { .. }) => sim.coverage.hit("a closed run started a child"),
+            Fact::Record(Record::ExternalTold { .. }) => sim.coverage.hit("a closed run sent a signal"),
             Fact::Record(Record::Deleted) => sim.coverage.hit("a run was deleted"),
             Fact::Record(_) => {}
         }

@@ -225,9 +225,20 @@ pub fn started(turn: &mut Turn<'_>, initiated_event_id: i64, run_id: &str) -> Op
     if !child.is_started() && turn.execution.is_running() && is_own {
         write_started(turn, initiated_event_id, &child, run_id);
         workflow_task::schedule_if_needed(turn);
+    } else if is_own && starts_after_close(turn, &child) {
+        turn.record(Record::ChildStarted { initiated_event_id, run_id: run_id.to_owned() });
     }
     let child = turn.execution.children.get(&initiated_event_id)?;
     child.is_started().then(|| Box::new(message::release(&turn.execution, initiated_event_id, child)))
+}
+
+/// Whether the run has closed and still owes the start of this child.
+fn starts_after_close(turn: &Turn<'_>, child: &Child) -> bool {
+    !turn.execution.is_running()
+        && !turn.execution.is_ended_by_reset()
+        && child.policy() == ParentClosePolicy::Abandon
+        && !child.is_started()
+        && !child.told_of_close
 }
 
 fn write_started(turn: &mut Turn<'_>, initiated_event_id: i64, child: &Child, run_id: &str) {
@@ -250,6 +261,9 @@ fn write_started(turn: &mut Turn<'_>, initiated_event_id: i64, child: &Child, ru
 /// The child can never be started.
 pub fn not_started(turn: &mut Turn<'_>, initiated_event_id: i64, cause: i32) {
     let Some(child) = turn.execution.children.get(&initiated_event_id) else { return };
+    if starts_after_close(turn, child) {
+        return turn.record(Record::ChildTold { initiated_event_id });
+    }
     if child.is_started() || !turn.execution.is_running() {
         return;
     }

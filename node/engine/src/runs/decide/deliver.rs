@@ -164,6 +164,12 @@ pub fn delivered(turn: &mut Turn<'_>, subject: Subject, outcome: &Outcome, names
         (Subject::Child(id), Outcome::Failed { cause }) => child::not_started(turn, id, *cause),
         (Subject::Signal(id), outcome) if running => external::signaled(turn, id, outcome, namespace),
         (Subject::Cancel(id), outcome) if running => external::cancel_requested(turn, id, outcome, namespace),
+        (Subject::Signal(id) | Subject::Cancel(id), _)
+            if turn.execution.externals.signals.contains_key(&id)
+                || turn.execution.externals.cancels.contains_key(&id) =>
+        {
+            turn.record(Record::ExternalTold { initiated_event_id: id });
+        }
         (Subject::ChildOfClosed(id), _)
             if turn.execution.children.get(&id).is_some_and(|child| !child.told_of_close) =>
         {

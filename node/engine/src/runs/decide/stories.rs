@@ -8,6 +8,7 @@ mod children;
 mod closed;
 mod core;
 mod imports;
+mod last_task;
 mod nexus;
 mod pauses;
 mod resets;

@@ -29,15 +29,18 @@ pub(super) fn started(
     event_id: i64,
 ) {
     change(execution, attributes.initiated_event_id, |child| {
-        let run_id = attributes.workflow_execution.as_ref().map_or("", |child| &child.run_id);
-        child.run_id = run_id.to_owned();
+        runs(child, attributes.workflow_execution.as_ref().map_or("", |child| &child.run_id));
         child.started_event_id = event_id;
-        // What the start alone needed.
-        child.initiated.0.input = None;
-        child.initiated.0.header = None;
-        child.initiated.0.memo = None;
-        child.user_metadata = None;
     });
+}
+
+pub(super) fn runs(child: &mut Child, run_id: &str) {
+    child.run_id = run_id.to_owned();
+    // What the start alone needed.
+    child.initiated.0.input = None;
+    child.initiated.0.header = None;
+    child.initiated.0.memo = None;
+    child.user_metadata = None;
 }
 
 /// The event that tells of a child's start has its id only now.

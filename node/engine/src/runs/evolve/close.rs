@@ -34,7 +34,10 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     // What was pending stays to be seen: descriptions of closed runs show it.
     execution.timers.clear();
     execution.tasks.buffered.clear();
-    execution.externals = Shared::default();
+    if execution.is_ended_by_reset() {
+        // The run that the reset made sends those that it still wants.
+        execution.externals = Shared::default();
+    }
     execution.parent.holds = false;
     execution.tasks.sticky = None;
     if !execution.updates.admitted.is_empty() {

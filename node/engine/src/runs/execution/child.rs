@@ -15,7 +15,7 @@ pub struct Child {
     pub user_metadata: Option<Proto<UserMetadata>>,
     /// Its first run, once it is known to be started.
     pub run_id: String,
-    /// 0 while the event is buffered.
+    /// 0 while the event is buffered, and if the parent had closed before.
     pub started_event_id: i64,
     /// The parent has closed, and the child has been dealt with as its policy says.
     pub told_of_close: bool,

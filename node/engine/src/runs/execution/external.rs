@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{codec::Proto, time::Time};
 
-/// Signals and cancel requests on their way to other workflows, by initiated event id.
+/// Signals and cancel requests on their way to other workflows, by initiated event id. They outlast the close.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Externals {
     pub signals: BTreeMap<i64, ExternalSignal>,
