@@ -225,7 +225,7 @@ fn without_namespace(body: &Body) -> Outcome {
         Body::StartChild(_) => StartChildWorkflowExecutionFailedCause::NamespaceNotFound as i32,
         Body::Signal { .. } => SignalExternalWorkflowExecutionFailedCause::NamespaceNotFound as i32,
         Body::Cancel { .. } => CancelExternalWorkflowExecutionFailedCause::NamespaceNotFound as i32,
-        Body::IsChildKnown { .. } => return Outcome::Unknown,
+        Body::IsChildKnown { .. } | Body::HasChildClosed { .. } => return Outcome::Unknown,
         Body::NexusCompletion(_) => {
             let failure = Box::new(Proto(callback::refusal("NOT_FOUND", "namespace not found", false)));
             return Outcome::Nexus(Box::new(Called::Error { failure, retryable: false }));

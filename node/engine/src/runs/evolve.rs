@@ -220,6 +220,9 @@ fn keep(execution: &mut Execution, record: &Record) {
             execution.externals.signals.remove(initiated_event_id);
             execution.externals.cancels.remove(initiated_event_id);
         }
+        R::ChildAsked { initiated_event_id } => {
+            child::change(execution, *initiated_event_id, |child| child.may_have_closed = false)
+        }
         R::ChildElsewhere { initiated_event_id } => {
             child::change(execution, *initiated_event_id, |child| child.is_elsewhere = true)
         }

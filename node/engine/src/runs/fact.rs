@@ -236,6 +236,10 @@ pub enum Record {
     ExternalTold {
         initiated_event_id: i64,
     },
+    /// A child from before a reset has said whether it still runs.
+    ChildAsked {
+        initiated_event_id: i64,
+    },
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

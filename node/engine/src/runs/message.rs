@@ -22,6 +22,7 @@ use crate::{
     base::{
         codec::Proto,
         key::{RunKey, WorkflowKey},
+        shared::Shared,
         time::{Time, duration},
     },
     runs::{
@@ -66,6 +67,8 @@ pub enum Subject {
     Ticket(Holder),
     /// A callback of a standalone activity, which is no workflow either.
     ActivityCallback(Delivery),
+    /// A reset has made the run, and this child may have ended before.
+    ChildOfReset(i64),
 }
 
 impl Subject {
@@ -115,12 +118,16 @@ pub enum Body {
     Signal {
         request: Box<Proto<SignalWorkflowExecutionRequest>>,
         child_only: bool,
+        /// The first run of the sender's child, if that is the receiver: any run of its chain is meant.
+        first_run_id: Option<String>,
         since: Time,
     },
     Cancel {
         request: Box<Proto<RequestCancelWorkflowExecutionRequest>>,
         initiated_event_id: i64,
         child_only: bool,
+        /// As that of a signal.
+        first_run_id: Option<String>,
         since: Time,
     },
     /// For whoever is behind an endpoint; it never reaches another workflow.
@@ -131,6 +138,10 @@ pub enum Body {
     Post(Box<Posted>),
     /// Between a semaphore and the holder of a ticket.
     Ticket(Verb, Box<Ticket>),
+    /// Asked of a child by a parent that a reset has made.
+    HasChildClosed {
+        first_run_id: String,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -159,9 +170,15 @@ pub enum Outcome {
         cause: i32,
     },
     /// The parent does not know the child that asks, or the holder of a ticket has no claim with it.
+    /// Or nothing is left of the child that is asked.
     Unknown,
     /// What came of a Nexus call, a completion or a callback.
     Nexus(Box<nexus::Outcome>),
+    /// The last run of the child that was asked has closed with this event.
+    Closed {
+        child: Proto<WorkflowExecution>,
+        event: Box<Proto<HistoryEvent>>,
+    },
 }
 
 /// The run that a message of this subject makes exist or be done: the same for every repetition.
@@ -193,9 +210,13 @@ pub fn compose(execution: &Execution, subject: Subject) -> Option<Message> {
         Subject::ChildOfClosed(id) => {
             let child = execution.children.get(&id)?;
             // A child that was never written down may be there all the same; its id is known.
-            let first_run_id =
-                if child.is_started() { child.run_id.clone() } else { child_run_id(execution, id) };
+            let first_run_id = first_run_id(execution, id, child);
             let body = Body::ParentClosed { first_run_id, policy: child.initiated.parent_close_policy };
+            Some(message(from, subject, child.workflow(), String::new(), body))
+        }
+        Subject::ChildOfReset(id) => {
+            let child = execution.children.get(&id)?;
+            let body = Body::HasChildClosed { first_run_id: child.run_id.clone() };
             Some(message(from, subject, child.workflow(), String::new(), body))
         }
         Subject::Signal(id) => signal(execution, id),
@@ -243,10 +264,42 @@ impl Message {
         Some(of_ticket(verb, *ticket))
     }
 
-    /// Whether a child says it to its parent, of which a reset may have made another run since.
-    pub fn is_from_child(&self) -> bool {
-        matches!(self.body, Body::IsChildKnown { .. } | Body::ChildClosed { .. })
+    /// The initiated event and the first run of the child that says this to its parent, of which a reset may have
+    /// made another run since.
+    pub fn sending_child(&self) -> Option<(i64, &str)> {
+        match &self.body {
+            Body::IsChildKnown { initiated_event_id, child } => {
+                Some((*initiated_event_id, child.run_id.as_str()))
+            }
+            Body::ChildClosed { initiated_event_id, first_run_id, .. } => {
+                Some((*initiated_event_id, first_run_id.as_str()))
+            }
+            _ => None,
+        }
     }
+
+    /// Whether a parent says it to its child, and this is a run of that child.
+    pub fn is_for_chain_of(&self, execution: &Execution) -> bool {
+        let (Body::Signal { first_run_id, .. } | Body::Cancel { first_run_id, .. }) = &self.body else {
+            return false;
+        };
+        first_run_id.as_ref() == Some(&execution.start.first_execution_run_id)
+    }
+}
+
+/// The first run of a child, which it has or will have.
+pub fn first_run_id(execution: &Execution, initiated_event_id: i64, child: &Child) -> String {
+    if child.is_started() { child.run_id.clone() } else { child_run_id(execution, initiated_event_id) }
+}
+
+/// The first run of the child that a command means, by its id alone or by that run.
+fn child_meant(execution: &Execution, to: &WorkflowKey, run_id: &str) -> Option<String> {
+    let is_meant = |child: &&Shared<Child>| {
+        child.initiated.workflow_id == *to.workflow_id
+            && child.is_started()
+            && (run_id.is_empty() || run_id == child.run_id)
+    };
+    execution.children.values().rfind(is_meant).map(|child| child.run_id.clone())
 }
 
 /// The first run of a child that is to be started. Where a reset has copied the parent's decision to start
@@ -365,8 +418,9 @@ fn signal(execution: &Execution, id: i64) -> Option<Message> {
         ..Default::default()
     };
     let (child_only, since) = (a.child_workflow_only, pending.since);
-    let body = Body::Signal { request: Box::new(Proto(request)), child_only, since };
     let to = WorkflowKey::new(&a.namespace_id, &target.workflow_id);
+    let first_run_id = child_only.then(|| child_meant(execution, &to, &target.run_id)).flatten();
+    let body = Body::Signal { request: Box::new(Proto(request)), child_only, first_run_id, since };
     Some(message(execution.key().clone(), Subject::Signal(id), to, target.run_id, body))
 }
 
@@ -383,8 +437,10 @@ fn cancel(execution: &Execution, id: i64) -> Option<Message> {
         ..Default::default()
     };
     let (child_only, since) = (a.child_workflow_only, pending.since);
-    let body = Body::Cancel { request: Box::new(Proto(request)), initiated_event_id: id, child_only, since };
     let to = WorkflowKey::new(&a.namespace_id, &target.workflow_id);
+    let first_run_id = child_only.then(|| child_meant(execution, &to, &target.run_id)).flatten();
+    let request = Box::new(Proto(request));
+    let body = Body::Cancel { request, initiated_event_id: id, child_only, first_run_id, since };
     Some(message(execution.key().clone(), Subject::Cancel(id), to, target.run_id, body))
 }
 

@@ -105,6 +105,9 @@ pub fn messages(execution: &Execution) -> Vec<Subject> {
         subjects.extend(callbacks);
         let unstarted = execution.children.iter().filter(|(_, child)| !child.is_started());
         subjects.splice(..0, unstarted.map(|(id, _)| Subject::Child(*id)));
+        let unasked =
+            execution.children.iter().filter(|(_, child)| child.may_have_closed && child.is_started());
+        subjects.extend(unasked.map(|(id, _)| Subject::ChildOfReset(*id)));
         subjects.extend(execution.parent.holds.then_some(Subject::Release));
         // A run needs no slot before it has work for a worker.
         let has_work = execution.tasks.has_first || !execution.updates.admitted.is_empty();

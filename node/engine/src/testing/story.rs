@@ -34,8 +34,8 @@ use expect_test::Expect;
 use resets::options_request;
 use shown::{name, shown, shown_reject};
 use words::{
-    command, duration, failure, pause_request, payloads, routed, signal_request, signal_with_start,
-    start_request, sticky, text_of, unpause_request, word, worker_of,
+    cancel_child, command, duration, failure, pause_request, payloads, routed, signal_request,
+    signal_with_start, start_request, sticky, text_of, unpause_request, word, worker_of,
 };
 
 use super::{MemoryTables, Written};
@@ -561,6 +561,9 @@ impl Story {
                         };
                         request.query_results.insert(id, result);
                     }
+                }
+                word if word.starts_with("cancel-child=") => {
+                    request.commands.push(cancel_child(&word[13..], self.nth_run(&word[13..], "1")));
                 }
                 word if updates::answer(&mut request, word) => {}
                 word => request.commands.push(command(word)),

@@ -246,6 +246,19 @@ def a_chain_is_one_child(t):
 
 
 @script(seconds=2)
+def canceled_after_it_continued(t):
+    """The parent names the run that it started; on the judge the next run hears nothing."""
+    t.start()
+    t.step(start_child(t))
+    first = t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED").child_workflow_execution_started_event_attributes
+    child_step(t, continue_as_new(t, task_queue={"name": t.queue_of("child")}))
+    t.step(cancel_external(t, "child", first.workflow_execution.run_id, child_workflow_only=True))
+    t.until_event("EXTERNAL_WORKFLOW_EXECUTION_CANCEL_REQUESTED")
+    child_step(t, complete_workflow())
+    t.until_event("CHILD_WORKFLOW_EXECUTION_COMPLETED")
+
+
+@script(seconds=2)
 def a_retried_child_is_one_child(t):
     """Only the last attempt of a child is told."""
     t.start()

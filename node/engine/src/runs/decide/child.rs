@@ -32,7 +32,7 @@ use crate::{
         },
         execution::Child,
         fact::Record,
-        message::{self, Message},
+        message::{self, Message, Outcome},
         turn::Turn,
     },
     schedule::cron,
@@ -302,11 +302,7 @@ pub fn closed(
     event: &HistoryEvent,
 ) {
     let Some(child) = turn.execution.children.get(&initiated_event_id).cloned() else { return };
-    let known = if child.is_started() {
-        child.run_id.clone()
-    } else {
-        message::child_run_id(&turn.execution, initiated_event_id)
-    };
+    let known = message::first_run_id(&turn.execution, initiated_event_id, &child);
     if !turn.execution.is_running() || known != first_run_id {
         return;
     }
@@ -321,6 +317,27 @@ pub fn closed(
     };
     turn.event(attributes);
     workflow_task::schedule_if_needed(turn);
+}
+
+/// What a child has answered that may have ended before a reset made this run.
+pub fn asked(turn: &mut Turn<'_>, initiated_event_id: i64, outcome: &Outcome) {
+    let child = turn.execution.children.get(&initiated_event_id);
+    let Some(child) = child.filter(|child| child.may_have_closed).cloned() else { return };
+    turn.record(Record::ChildAsked { initiated_event_id });
+    match outcome {
+        Outcome::Closed { child: last_run, event } => {
+            closed(turn, initiated_event_id, &child.run_id, last_run, event);
+        }
+        // Its end went with its history. It counts as terminated, like a child that is deleted while it runs.
+        Outcome::Unknown => {
+            let workflow_id = child.initiated.workflow_id.clone();
+            let last_run = WorkflowExecution { workflow_id, run_id: child.run_id.clone() };
+            let attributes = Some(Attributes::WorkflowExecutionTerminatedEventAttributes(Default::default()));
+            let event = HistoryEvent { attributes, ..Default::default() };
+            closed(turn, initiated_event_id, &child.run_id, &last_run, &event);
+        }
+        _ => {}
+    }
 }
 
 /// The child's last event as its parent writes it.

@@ -32,13 +32,13 @@ const BY_PARENT_CLOSE_POLICY: &str = "by parent close policy";
 pub fn deliver(turn: &mut Turn<'_>, message: &Message) -> Decided {
     let outcome = match &message.body {
         Body::Signal { request, child_only, .. } => {
-            if *child_only && !is_child_of(&turn.execution, &message.from) {
+            if *child_only && !is_child_of(&turn.execution, message) {
                 return Ok(Some(Reply::Message(unreachable(message))));
             }
             signal::signal_from(turn, request, Some(execution_of(&message.from))).map(|_| Outcome::Done)
         }
         Body::Cancel { request, initiated_event_id, child_only, .. } => {
-            if *child_only && !is_child_of(&turn.execution, &message.from) {
+            if *child_only && !is_child_of(&turn.execution, message) {
                 return Ok(Some(Reply::Message(unreachable(message))));
             }
             let sender = Some(execution_of(&message.from));
@@ -69,7 +69,9 @@ pub fn deliver(turn: &mut Turn<'_>, message: &Message) -> Decided {
         Body::NexusCall(_) | Body::Post(_) => {
             return Err(Reject::Internal("a call to a stranger came to a workflow".into()));
         }
-        Body::StartChild(_) => return Err(Reject::Internal("a child is not started by a run".into())),
+        Body::StartChild(_) | Body::HasChildClosed { .. } => {
+            return Err(Reject::Internal("a message for a workflow came to one of its runs".into()));
+        }
     };
     match outcome {
         Ok(outcome) => Ok(Some(Reply::Message(outcome))),
@@ -116,8 +118,8 @@ fn execution_of(run: &RunKey) -> WorkflowExecution {
     WorkflowExecution { workflow_id: run.workflow.workflow_id.to_string(), run_id: run.run_id.to_string() }
 }
 
-fn is_child_of(execution: &Execution, parent: &RunKey) -> bool {
-    message::parent_of(execution).is_some_and(|run| run == *parent)
+fn is_child_of(execution: &Execution, sent: &Message) -> bool {
+    sent.is_for_chain_of(execution) || message::parent_of(execution).is_some_and(|run| run == sent.from)
 }
 
 /// The parent has written that this run was started: its code may run.
@@ -162,6 +164,7 @@ pub fn delivered(turn: &mut Turn<'_>, subject: Subject, outcome: &Outcome, names
     match (subject, outcome) {
         (Subject::Child(id), Outcome::Started { run_id }) => next = child::started(turn, id, run_id),
         (Subject::Child(id), Outcome::Failed { cause }) => child::not_started(turn, id, *cause),
+        (Subject::ChildOfReset(id), outcome) => child::asked(turn, id, outcome),
         (Subject::Signal(id), outcome) if running => external::signaled(turn, id, outcome, namespace),
         (Subject::Cancel(id), outcome) if running => external::cancel_requested(turn, id, outcome, namespace),
         (Subject::Signal(id) | Subject::Cancel(id), _)

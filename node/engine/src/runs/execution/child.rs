@@ -21,6 +21,8 @@ pub struct Child {
     pub told_of_close: bool,
     /// The version of the workers that its parent is on does not have its queue.
     pub is_elsewhere: bool,
+    /// A reset has made the parent, which has not asked yet whether the child told its end to another run.
+    pub may_have_closed: bool,
 }
 
 /// What stands between a child run and its parent.

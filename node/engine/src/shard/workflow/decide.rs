@@ -27,7 +27,7 @@ use crate::{
         evolve::evolve,
         execution::Execution,
         fact::{Change, Fact, Record},
-        message::{Body, Message, Outcome, Subject},
+        message::{self, Body, Message, Outcome, Subject},
         reply::Reply,
         request::{ActivityRef, Request},
         set_back,
@@ -289,12 +289,17 @@ impl Batch<RunChanges> {
                 Err(reject) => deliver::lasting(message, &reject).map_or(Err(reject), outcome),
             };
         }
+        if let Body::HasChildClosed { first_run_id } = &message.body {
+            return outcome(reset::end_of_chain(workflow, first_run_id, world));
+        }
         let is_external = matches!(message.body, Body::Signal { .. } | Body::Cancel { .. });
         if is_external && message.from.workflow == workflow.key {
             return outcome(deliver::unreachable(message));
         }
-        let run_id = match find_run(workflow, &message.to_run, world) {
-            Ok(run_id) if message.is_from_child() => reset::successor(workflow, run_id, world),
+        let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
+        let is_for_current = current.is_some_and(|run| has_taken_over(&run.execution, message));
+        let run_id = match find_run(workflow, if is_for_current { "" } else { &message.to_run }, world) {
+            Ok(run_id) if message.sending_child().is_some() => reset::successor(workflow, run_id, world),
             Ok(run_id) => run_id,
             Err(Reject::NotFound(_)) => return outcome(deliver::unreachable(message)),
             Err(reject) => return Err(reject),
@@ -411,6 +416,15 @@ impl Batch<RunChanges> {
         run.execution = execution;
         run.volatile = volatile;
     }
+}
+
+/// Whether a message between parent and child is for this run, whichever run of its workflow the sender knows.
+fn has_taken_over(execution: &Execution, message: &Message) -> bool {
+    let is_parent = |(id, first_run_id): (i64, &str)| {
+        let child = execution.children.get(&id).filter(|_| execution.is_running());
+        child.is_some_and(|child| message::first_run_id(execution, id, child) == first_run_id)
+    };
+    message.is_for_chain_of(execution) || message.sending_child().is_some_and(is_parent)
 }
 
 /// Proves that what was decided of a run, and of the one that follows it, can be in the log.

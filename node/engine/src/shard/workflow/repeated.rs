@@ -38,7 +38,7 @@ pub(super) fn was_heard(workflow: &Workflow, run_id: &str, message: &Message, wo
         Body::Cancel { request, since, .. } => (&request.request_id, *since),
         _ => return false,
     };
-    if !message.to_run.is_empty() || planted::is(Bug::MessageHeardTwice) {
+    if message.to_run == run_id || planted::is(Bug::MessageHeardTwice) {
         return false;
     }
     earlier_runs(workflow, run_id, since, world)

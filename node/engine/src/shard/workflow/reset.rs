@@ -1,6 +1,6 @@
 //! A reset as a shard sees it: whose events are read, which runs change in the entry.
 
-use std::sync::Arc;
+use std::{iter::successors, sync::Arc};
 
 use everlog_proto::api::{
     history::v1::history_event::Attributes, workflowservice::v1::ResetWorkflowExecutionRequest,
@@ -12,13 +12,15 @@ use super::{
     decide::{RunChanges, current_turn, find_run},
 };
 use crate::{
-    base::{key::RunKey, reject::Reject, stamp::Stamp},
+    base::{codec::Proto, key::RunKey, reject::Reject, stamp::Stamp},
     runs::{
         decide::{
             self,
             reset::{self, Base, Reapplied},
         },
+        execution::Execution,
         fact::{Event, Fact},
+        message::{self, Outcome},
         reply::Reply,
         request::ResetTo,
         turn::Turn,
@@ -172,6 +174,37 @@ impl Batch<RunChanges> {
         events.extend(events_of(added).cloned());
         events
     }
+}
+
+/// How a child has ended, for a parent that a reset has made. `Done` if it runs, and will tell by itself.
+pub(super) fn end_of_chain(workflow: &Workflow, first_run_id: &str, world: &dyn World) -> Outcome {
+    let Some(last) = last_of_chain(workflow, first_run_id, world) else { return Outcome::Unknown };
+    if last.is_running() {
+        return Outcome::Done;
+    }
+    let event = last.parent.report.as_ref().map(|report| report.0.clone()).or_else(|| {
+        let mut events = world.history(last.key(), last.close_event_id);
+        events.pop().map(|event| *event.event)
+    });
+    let child = Proto(message::itself(&last));
+    event.map_or(Outcome::Unknown, |event| Outcome::Closed { child, event: Box::new(Proto(event)) })
+}
+
+/// The latest run of a chain. It is looked for from both ends: runs before it and after it may be deleted.
+fn last_of_chain(workflow: &Workflow, first_run_id: &str, world: &dyn World) -> Option<Arc<Execution>> {
+    let read = |run_id: &str| match workflow.runs.get(run_id) {
+        Some(run) => Some(run.execution.arc()),
+        None => world.execution(&workflow.key.run(run_id)),
+    };
+    let next = |run: &Execution| match run.reset_run_id() {
+        "" => read(&run.new_run_id),
+        made => read(made),
+    };
+    let back =
+        successors(workflow.current.as_deref().and_then(read), |run| read(&run.origin.previous_run_id));
+    let last = back.take(HOPS_MAX).find(|run| run.start.first_execution_run_id == first_run_id);
+    let last = last.or_else(|| successors(read(first_run_id), |run| next(run)).take(HOPS_MAX).last());
+    last.filter(|run| !run.deleted && run.new_run_id.is_empty() && !run.is_ended_by_reset())
 }
 
 fn events_of(facts: &[Fact]) -> impl Iterator<Item = &Event> {

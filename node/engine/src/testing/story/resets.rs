@@ -31,7 +31,7 @@ impl Story {
     }
 
     /// The workflow's runs are counted from one, in the order of their start.
-    fn nth_run(&self, id: &str, number: &str) -> String {
+    pub(super) fn nth_run(&self, id: &str, number: &str) -> String {
         let mut runs = self.tables.executions();
         runs.retain(|run| run.workflow_id() == id);
         runs.sort_by_key(|run| (run.start_time, run.close_time.is_none()));

@@ -302,6 +302,15 @@ pub(super) fn command(word: &str) -> Command {
     Command { command_type: kind as i32, attributes: Some(attributes), ..Default::default() }
 }
 
+/// As SDKs cancel a child: by the run that its parent has started.
+pub(super) fn cancel_child(id: &str, run_id: String) -> Command {
+    let mut command = command(&format!("cancel-external={id},child-only"));
+    if let Some(Attrs::RequestCancelExternalWorkflowExecutionCommandAttributes(a)) = &mut command.attributes {
+        a.run_id = run_id;
+    }
+    command
+}
+
 pub(super) fn payloads(text: &str) -> Payloads {
     Payloads { payloads: vec![Payload { data: text.as_bytes().to_vec(), ..Default::default() }] }
 }
