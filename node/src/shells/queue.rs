@@ -546,7 +546,7 @@ fn routed(router: &Router, matched: &Match) -> Routed {
     let name = if is_sticky { &placement.normal_queue } else { &*key.name };
     let queue = polled_queue(name, key.kind);
     let directory = router.deployments().read();
-    let target = directory.target(&key.namespace_id, &queue, &task.key.run.workflow.workflow_id);
+    let target = directory.target(&key.namespace_id, &queue, &task.key.run.workflow.workflow_id, placement);
     let version = key.version.as_deref();
     // A run that comes to the worker's version has to find its own queue there.
     let own = if placement.normal_queue.is_empty() { &*key.name } else { &placement.normal_queue };

@@ -20,6 +20,8 @@ pub struct Placement {
     pub version: Option<WorkerVersion>,
     /// It stays there, whatever the deployment says.
     pub pinned: bool,
+    /// The task goes to the ramping version if there is one, whatever its share.
+    pub ramping: bool,
     /// Of the routing that brought it there.
     pub revision: i64,
     /// The workflow's own queue, if the task waits at another: a sticky queue, or that of an activity.
@@ -95,7 +97,13 @@ impl Directory {
 
     /// Where a free task of this workflow goes in this queue. Of several deployments that have the queue the
     /// one that was changed last decides.
-    pub fn target(&self, namespace_id: &str, queue: &PolledQueue, workflow_id: &str) -> Target {
+    pub fn target(
+        &self,
+        namespace_id: &str,
+        queue: &PolledQueue,
+        workflow_id: &str,
+        placement: &Placement,
+    ) -> Target {
         let states = self.of_queue(namespace_id, queue);
         let ramp = latest(states.iter().filter_map(|state| {
             let routing = &state.head.routing;
@@ -104,7 +112,7 @@ impl Directory {
             state.has_queue(build_id, queue).then_some((routing.ramp_changed?, (*state, ramp)))
         }));
         if let Some((state, ramp)) = ramp
-            && percentile(workflow_id) < ramp.percentage
+            && (placement.ramping || percentile(workflow_id) < ramp.percentage)
         {
             let version = ramp.build_id.as_ref().map(|build_id| state.named(build_id));
             return Target { version, revision: state.head.routing.revision };
@@ -156,7 +164,7 @@ impl Directory {
         {
             return Some(version.clone());
         }
-        let target = self.target(namespace_id, queue, workflow_id);
+        let target = self.target(namespace_id, queue, workflow_id, placement);
         match (&placement.version, &target.version) {
             // The run has seen a later routing than this node has.
             (Some(on), Some(to))

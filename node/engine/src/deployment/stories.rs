@@ -458,6 +458,12 @@ fn tasks_go_where_their_run_is_or_where_the_deployment_says() {
     let seen_later =
         Placement { version: Some(WorkerVersion::new("shop", "2")), revision: 5, ..Placement::default() };
     assert_eq!(lane(&directory, "q", false, &seen_later), "2", "this node is behind what the run has seen");
+    let ramping = Placement { ramping: true, ..Placement::default() };
+    assert_eq!(lane(&directory, "q", false, &ramping), "1", "there is no ramp");
+    let mut ramped = Directory::default();
+    ramped.put(&state_of(&["polled 1", "polled 2", "current 1", "ramp 2 0"]));
+    assert_eq!(lane(&ramped, "q", false, &free), "1");
+    assert_eq!(lane(&ramped, "q", false, &ramping), "2", "whatever its share");
     directory.put(&state_of(&["polled 1", "polled 2", "polled 2 new", "current 1", "current 2"]));
     assert_eq!(lane(&directory, "q", false, &free), "2");
     assert_eq!(lane(&directory, "q", false, &pinned("1")), "1");
@@ -472,7 +478,7 @@ fn a_ramp_takes_its_share_and_always_the_same_workflows() {
         let ramp = format!("ramp 2 {percentage}");
         directory.put(&state_of(&["polled 1", "polled 2", "current 1", &ramp]));
         let goes_to_2 = |id: &usize| {
-            let target = directory.target("n", &queue("q"), &format!("workflow-{id}"));
+            let target = directory.target("n", &queue("q"), &format!("workflow-{id}"), &Placement::default());
             target.version.unwrap().build_id == "2"
         };
         (0..10_000).filter(goes_to_2).collect::<Vec<_>>()

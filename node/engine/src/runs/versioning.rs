@@ -7,7 +7,7 @@
 use everlog_proto::api::{
     common::v1::Payload,
     deployment::v1::InheritedAutoUpgradeInfo,
-    enums::v1::VersioningBehavior,
+    enums::v1::{ContinueAsNewVersioningBehavior, VersioningBehavior},
     history::v1::{
         WorkflowExecutionOptionsUpdatedEventAttributes, WorkflowExecutionStartedEventAttributes,
         WorkflowTaskCompletedEventAttributes,
@@ -163,16 +163,27 @@ impl Versioning {
         }
     }
 
-    /// The same for a run that tries again: it stays where it is only if it did not choose that itself.
-    pub fn inherited_by_retry(&self, start: &WorkflowExecutionStartedEventAttributes) -> Inherited {
+    /// The same for a run that tries again: it stays where it is only if it did not choose that itself, and its
+    /// first task goes where that of this run went.
+    pub fn put_for_retry(
+        &self,
+        start: &WorkflowExecutionStartedEventAttributes,
+        retry: &mut WorkflowExecutionStartedEventAttributes,
+    ) {
         let inherited = self.inherited();
         let pinned = inherited.pinned.filter(|_| start.inherited_pinned_version.is_some());
-        Inherited { pinned, by_hand: inherited.by_hand, auto_upgrade: None }
+        let auto_upgrade = inherited.auto_upgrade.filter(|(_, revision)| *revision != 0);
+        Inherited { pinned, by_hand: inherited.by_hand, auto_upgrade }.put(retry);
+        if let Some(info) = &mut retry.inherited_auto_upgrade_info {
+            info.continue_as_new_initial_versioning_behavior = self.began_as;
+        }
     }
 
     /// What queues are told.
-    pub fn placement(&self, normal_queue: &str) -> Placement {
+    pub fn placement(&self, normal_queue: &str, is_first_task: bool) -> Placement {
         Placement {
+            ramping: is_first_task
+                && self.began_as == ContinueAsNewVersioningBehavior::UseRampingVersion as i32,
             version: self.version().cloned(),
             pinned: self.is_pinned(),
             revision: self.revision,

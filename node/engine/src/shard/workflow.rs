@@ -130,7 +130,7 @@ impl Run {
                     scheduled_time,
                     priority,
                     fairness,
-                    placement: execution.versioning.placement(normal_queue),
+                    placement: execution.versioning.placement(normal_queue, !execution.has_completed_task()),
                     deadline,
                 }
             }));

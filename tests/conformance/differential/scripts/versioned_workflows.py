@@ -299,6 +299,33 @@ def continued_with_another_behavior(t):
 
 
 @script
+def continued_on_the_ramping_version(t):
+    """The first task of the next run goes to the ramping version, whatever its share; so does that of a retry."""
+    worker(t, "1")
+    worker(t, "2")
+    set_current(t, "1")
+    t.start()
+    task = take(t, "1")
+    t.call("SetWorkerDeploymentRampingVersion", deployment_name=name_of(t), build_id="2", percentage=0)
+
+    def is_ramping():
+        info = t.quiet("DescribeTaskQueue", task_queue={"name": t.queue}).versioning_info
+        return info.ramping_deployment_version.build_id == "2"
+
+    t.until(is_ramping, "the ramp")
+    t.sleep(OLD_ENOUGH_SECONDS)
+    ramping = "CONTINUE_AS_NEW_VERSIONING_BEHAVIOR_USE_RAMPING_VERSION"
+    policy = {"maximum_attempts": 2, "initial_interval": {"seconds": 1}}
+    done(t, task, "1", continue_as_new(t, initial_versioning_behavior=ramping, retry_policy=policy))
+    t.describe()
+    done(t, take(t, "2"), "2", fail_workflow(), behavior=AUTO_UPGRADE)
+    done(t, take(t, "2"), "2", behavior=AUTO_UPGRADE)
+    t.describe()
+    t.signal()
+    done(t, take(t, "1"), "1", complete_workflow(), behavior=AUTO_UPGRADE)
+
+
+@script
 def retried(t):
     """A pinned workflow that is retried, or that cron starts again."""
     worker(t, "1")

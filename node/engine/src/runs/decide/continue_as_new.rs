@@ -123,7 +123,7 @@ pub fn retry(turn: &mut Turn<'_>, after: Duration, failure: Failure) -> String {
         attempt: old.start.attempt + 1,
         ..same_again(turn)
     };
-    old.versioning.inherited_by_retry(&old.start).put(&mut started);
+    old.versioning.put_for_retry(&old.start, &mut started);
     begin(turn, new_run_id.clone(), started, after);
     new_run_id
 }
