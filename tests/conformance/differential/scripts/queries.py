@@ -4,6 +4,8 @@ import time
 
 from ..case import AMPLE, script
 from ..commands import (
+    accept,
+    at,
     cancel_workflow,
     complete_workflow,
     continue_as_new,
@@ -11,6 +13,7 @@ from ..commands import (
     failure,
     payloads,
     record_marker,
+    respond,
     seconds,
     start_timer,
 )
@@ -332,4 +335,20 @@ def nobody_polls(t):
     t.step(complete_workflow())
     query = t.ask(timeout=5)
     t.answer(t.poll())
+    query.join()
+
+
+@script(seconds=2)
+def behind_an_update_during_a_start_delay(t):
+    """The update has woken the workflow, so the query waits for the task that is owed."""
+    t.start(workflow_start_delay=seconds(600))
+    update = t.update()
+    t.until_admitted()
+    query = t.ask(timeout=20)
+    t.settle()
+    task = t.poll()
+    accepted, answer = accept(), respond()
+    results = {name: answered("here") for name in task.queries}
+    t.complete(task, at(accepted), at(answer), messages=[accepted, answer], query_results=results)
+    update.join()
     query.join()

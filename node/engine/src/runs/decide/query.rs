@@ -30,6 +30,7 @@ use crate::{
         decide::{Decided, cause_name, workflow_task},
         reply::{HistorySpan, Reply, WorkflowTaskReply},
         request::TakeQuery,
+        todo,
         turn::Turn,
         volatile::{QueryState, WaitingQuery},
     },
@@ -99,8 +100,10 @@ fn check_ready(turn: &Turn<'_>, deadline: Time) -> Result<(), Reject> {
             "Workflow execution closed before WorkflowTaskStarted event".into(),
         ));
     }
-    // A first task that is due before its caller gives up is worth waiting for.
-    if turn.execution.is_backing_off() && turn.execution.execution_time > deadline {
+    // A first task that is due before its caller gives up is worth waiting for. An update makes it due at once.
+    let is_woken = workflow_task::pending(turn).is_some()
+        || todo::lacks_task_for_updates(&turn.execution, &turn.volatile);
+    if !is_woken && turn.execution.is_backing_off() && turn.execution.execution_time > deadline {
         return Err(Reject::WorkflowNotReady("Workflow task is not scheduled yet.".into()));
     }
     let attempt = turn.execution.tasks.owed.as_ref().map_or(1, |task| task.attempt);

@@ -705,3 +705,18 @@ fn the_first_of_two_timeouts_decides() {
         "#]],
     );
 }
+
+#[test]
+fn a_query_waits_for_the_task_that_an_update_has_brought_forward() {
+    check(
+        "
+        start       order delay=1h
+        query       order early
+        send-update order change
+        query       order state
+        take        order
+        finish      order accept=change respond=change answer=here
+        ",
+        expect![[""]],
+    );
+}
