@@ -5,6 +5,7 @@
 //! expired deadline, a handler that panics. None of it stops the node.
 
 mod admission;
+mod foreign_token;
 mod methods;
 pub(crate) mod stream;
 

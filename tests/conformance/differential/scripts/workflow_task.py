@@ -101,6 +101,19 @@ def forged_tokens(t):
 
 
 @script
+def tokens_of_another_server(t):
+    """They have the judge's form: a namespace, a workflow, a run, an event and an attempt."""
+    own = t.quiet("DescribeNamespace").namespace_info.id
+    strange = "01234567-89ab-4def-8123-456789abcdef"
+    for namespace_id in (strange, own, ""):
+        texts = enumerate((namespace_id, "w", strange), 1)
+        token = b"".join(bytes([tag << 3 | 2, len(text)]) + text.encode() for tag, text in texts) + b"\x20\x05\x28\x01"
+        t.complete(token)
+        t.complete_activity(token)
+        t.heartbeat(token)
+
+
+@script
 def failed(t):
     """A failure is written with its cause; the next task is attempt 2 and is not written."""
     t.start()

@@ -183,8 +183,9 @@ async fn namespace_of_token(
     if bytes.is_empty() {
         return Err(Status::invalid_argument("Task token not set on request."));
     }
-    let token = shared.signer().task_token(bytes);
-    let token = token.ok_or_else(|| Status::invalid_argument("Error deserializing task token."))?;
+    let Some(token) = shared.signer().task_token(bytes) else {
+        return Err(super::foreign_token::refusal(shared, bytes).await);
+    };
     let namespace = shared.namespace_by_id(&token.workflow().namespace_id).await?;
     let differs = named.is_some_and(|named| named.id != namespace.id);
     if differs && shared.api(&namespace.name).token_namespace_enforced {
