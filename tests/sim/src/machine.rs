@@ -132,7 +132,7 @@ pub struct Machine<'a> {
     /// By step.
     children: BTreeMap<usize, Child>,
     operations: BTreeMap<usize, Operation>,
-    /// Its workflow id and the beginning of its run id: what its children are named after.
+    /// Its workflow id and the end of its run id: what its children are named after.
     name: String,
     heartbeats: u32,
     cancel_requested: bool,
@@ -195,7 +195,7 @@ impl<'a> Machine<'a> {
                 self.step = self.input.step;
                 self.attempt = a.attempt;
                 self.search_attributes = a.search_attributes.clone();
-                let run = a.original_execution_run_id.get(..8).unwrap_or_default();
+                let run = a.original_execution_run_id.get(28..).unwrap_or_default();
                 self.name = format!("{}-{run}", a.workflow_id);
             }
             Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {

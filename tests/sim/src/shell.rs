@@ -92,7 +92,7 @@ impl Sim {
                 for change in entry.of_runs() {
                     let workflow = change.run.workflow.workflow_id.clone();
                     self.trace.say(self.now, Some(&workflow), || {
-                        let run = &change.run.run_id[..4];
+                        let run = &change.run.run_id[32..];
                         let facts: Vec<String> = change.facts.iter().map(crate::story::fact).collect();
                         format!(
                             "node {node} proposes {proposal} for {run} at {}: {}",

@@ -31,17 +31,34 @@ impl<'a> Stamp<'a> {
     /// must never meet.
     pub fn uuid(&self) -> String {
         let high = (self.chance() & 0xFFFF_FFFF_FFFF_0FFF) | 0x4000;
-        let low = mix(self.chance() ^ mix(self.now.0 as u64));
-        let low = (low & 0x3FFF_FFFF_FFFF_FFFF) | 0x8000_0000_0000_0000;
-        format!(
-            "{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
-            high >> 32,
-            (high >> 16) & 0xFFFF,
-            high & 0xFFFF,
-            low >> 48,
-            low & 0xFFFF_FFFF_FFFF
-        )
+        uuid_of(high, mix(self.chance() ^ mix(self.now.0 as u64)))
     }
+
+    /// The id of a run that begins now.
+    pub fn run_id(&self) -> String {
+        uuid_v7(self.now, mix(self.chance() ^ mix(self.now.0 as u64)))
+    }
+}
+
+/// A version-7 UUID: such ids sort by their time, to a 4,096th of a millisecond.
+pub(crate) fn uuid_v7(time: Time, random: u64) -> String {
+    const NANOS_PER_MILLI: u64 = 1_000_000;
+    let nanos = time.0.max(0) as u64;
+    let fraction = nanos % NANOS_PER_MILLI * 4096 / NANOS_PER_MILLI;
+    uuid_of(((nanos / NANOS_PER_MILLI) << 16) | 0x7000 | fraction, random)
+}
+
+/// A UUID as text. `high` has its version; `low` gives two bits to the variant.
+pub(crate) fn uuid_of(high: u64, low: u64) -> String {
+    let low = (low & 0x3FFF_FFFF_FFFF_FFFF) | 0x8000_0000_0000_0000;
+    format!(
+        "{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
+        high >> 32,
+        (high >> 16) & 0xFFFF,
+        high & 0xFFFF,
+        low >> 48,
+        low & 0xFFFF_FFFF_FFFF
+    )
 }
 
 fn mix(mut z: u64) -> u64 {

@@ -23,6 +23,7 @@ use crate::{
         codec::Proto,
         key::{RunKey, WorkflowKey},
         shared::Shared,
+        stamp::{uuid_of, uuid_v7},
         time::{Time, duration},
     },
     runs::{
@@ -181,21 +182,14 @@ pub enum Outcome {
     },
 }
 
-/// The run that a message of this subject makes exist or be done: the same for every repetition.
+/// The request id of a message about an event: the same for every repetition.
 pub fn derived_id(run: &RunKey, event_id: i64, what: &str) -> String {
-    let text = format!("{what}\0{}\0{}\0{event_id}", run.workflow.namespace_id, run.run_id);
-    let hash = xxh3_128(text.as_bytes());
-    let (high, low) = ((hash >> 64) as u64, hash as u64);
-    let high = (high & 0xFFFF_FFFF_FFFF_0FFF) | 0x4000;
-    let low = (low & 0x3FFF_FFFF_FFFF_FFFF) | 0x8000_0000_0000_0000;
-    format!(
-        "{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
-        high >> 32,
-        (high >> 16) & 0xFFFF,
-        high & 0xFFFF,
-        low >> 48,
-        low & 0xFFFF_FFFF_FFFF
-    )
+    let hash = hash_of(run, event_id, what);
+    uuid_of(((hash >> 64) as u64 & 0xFFFF_FFFF_FFFF_0FFF) | 0x4000, hash as u64)
+}
+
+fn hash_of(run: &RunKey, event_id: i64, what: &str) -> u128 {
+    xxh3_128(format!("{what}\0{}\0{}\0{event_id}", run.workflow.namespace_id, run.run_id).as_bytes())
 }
 
 /// The message that a run owes about a subject, if it still owes one.
@@ -289,7 +283,7 @@ impl Message {
 
 /// The first run of a child, which it has or will have.
 pub fn first_run_id(execution: &Execution, initiated_event_id: i64, child: &Child) -> String {
-    if child.is_started() { child.run_id.clone() } else { child_run_id(execution, initiated_event_id) }
+    if child.is_started() { child.run_id.clone() } else { child_run_id(execution, initiated_event_id, child) }
 }
 
 /// The first run of the child that a command means, by its id alone or by that run.
@@ -304,8 +298,9 @@ fn child_meant(execution: &Execution, to: &WorkflowKey, run_id: &str) -> Option<
 
 /// The first run of a child that is to be started. Where a reset has copied the parent's decision to start
 /// it, the run that decided so may have started it already.
-pub fn child_run_id(execution: &Execution, initiated_event_id: i64) -> String {
-    derived_id(&written_by(execution, initiated_event_id), initiated_event_id, "child")
+pub fn child_run_id(execution: &Execution, initiated_event_id: i64, child: &Child) -> String {
+    let hash = hash_of(&written_by(execution, initiated_event_id), initiated_event_id, "child");
+    uuid_v7(child.initiated_time, hash as u64)
 }
 
 fn written_by(execution: &Execution, event_id: i64) -> RunKey {
@@ -395,7 +390,7 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
     let skipped = a.time_skipping_state_propagation.as_ref();
     StartChild {
         skipped: duration(skipped.and_then(|state| state.initial_skipped_duration.as_ref())),
-        run_id: child_run_id(execution, id),
+        run_id: child_run_id(execution, id, child),
         initiated_event_id: id,
         root: Proto(execution.start.root_workflow_execution.clone().unwrap_or_else(|| itself(execution))),
         request: Proto(request),

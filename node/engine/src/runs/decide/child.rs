@@ -221,7 +221,7 @@ fn task_queue(turn: &Turn<'_>, a: &StartChildWorkflowExecutionCommandAttributes)
 /// The child is there. Returns the message that lets it go on.
 pub fn started(turn: &mut Turn<'_>, initiated_event_id: i64, run_id: &str) -> Option<Box<Message>> {
     let child = turn.execution.children.get(&initiated_event_id)?.clone();
-    let is_own = run_id == message::child_run_id(&turn.execution, initiated_event_id);
+    let is_own = run_id == message::child_run_id(&turn.execution, initiated_event_id, &child);
     if !child.is_started() && turn.execution.is_running() && is_own {
         write_started(turn, initiated_event_id, &child, run_id);
         workflow_task::schedule_if_needed(turn);

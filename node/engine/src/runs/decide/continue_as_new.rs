@@ -37,7 +37,7 @@ pub fn by_command(
     has_queue: impl Fn(&str) -> bool,
 ) -> Result<(), BadCommand> {
     let next = validated(turn, a, refused_attributes)?;
-    let new_run_id = turn.stamp.uuid();
+    let new_run_id = turn.stamp.run_id();
     let backoff = next.backoff;
     let attributes = WorkflowExecutionContinuedAsNewEventAttributes {
         new_execution_run_id: new_run_id.clone(),
@@ -114,7 +114,7 @@ fn put_versions(
 /// The run failed or timed out and its policy allows another attempt. Returns the new run's id; the
 /// caller writes the event that closes the old run.
 pub fn retry(turn: &mut Turn<'_>, after: Duration, failure: Failure) -> String {
-    let new_run_id = turn.stamp.uuid();
+    let new_run_id = turn.stamp.run_id();
     let old = &turn.execution;
     let mut started = WorkflowExecutionStartedEventAttributes {
         initiator: ContinueAsNewInitiator::Retry as i32,
@@ -135,7 +135,7 @@ pub fn cron(turn: &mut Turn<'_>, result: Option<Payloads>, failure: Option<Failu
     let Some(backoff) = cron::backoff(&old.start.cron_schedule, old.execution_time, turn.now()) else {
         return String::new();
     };
-    let new_run_id = turn.stamp.uuid();
+    let new_run_id = turn.stamp.run_id();
     let failed = failure.is_some();
     let started = WorkflowExecutionStartedEventAttributes {
         initiator: ContinueAsNewInitiator::CronSchedule as i32,

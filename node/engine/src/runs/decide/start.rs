@@ -347,7 +347,7 @@ fn create<'a>(
     request: &StartWorkflowExecutionRequest,
     signal: Option<&SignalWorkflowExecutionRequest>,
 ) -> StartDecided<'a> {
-    let run_id = stamp.uuid();
+    let run_id = stamp.run_id();
     if let Some(old) = &mut replaced {
         end_replaced(old, &run_id);
     }

@@ -6,7 +6,7 @@ use everlog_proto::api::history::v1::{
 };
 
 use crate::{
-    base::codec::Proto,
+    base::{codec::Proto, time::Time},
     runs::execution::{Child, Execution},
 };
 
@@ -17,6 +17,7 @@ pub(super) fn initiated(
 ) {
     let child = Child {
         initiated: Proto(attributes.clone()),
+        initiated_time: event.event_time.as_ref().map(Time::from_proto).unwrap_or_default(),
         user_metadata: event.user_metadata.clone().map(Proto),
         ..Child::default()
     };

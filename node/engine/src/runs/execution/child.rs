@@ -6,12 +6,14 @@ use everlog_proto::api::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::base::{codec::Proto, shared::Shared};
+use crate::base::{codec::Proto, shared::Shared, time::Time};
 
 /// A child workflow. Its input goes from the state once it is started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Child {
     pub initiated: Proto<StartChildWorkflowExecutionInitiatedEventAttributes>,
+    /// The time of that event, from which the id of its first run follows.
+    pub initiated_time: Time,
     pub user_metadata: Option<Proto<UserMetadata>>,
     /// Its first run, once it is known to be started.
     pub run_id: String,

@@ -132,7 +132,7 @@ pub fn start<'a>(
             });
         }
     }
-    let run_id = stamp.uuid();
+    let run_id = stamp.run_id();
     let mut turn = Turn::new(stamp, Standalone::fresh(key.run(&run_id)));
     turn.fact(StandaloneFact::Created(Box::new(create())));
     callback::attach(&mut turn, start.request_id, start.callbacks)?;

@@ -90,7 +90,7 @@ impl Batch<RunChanges> {
             // What was waiting for its place when the run was ended is looked at in any case.
             behind.extend(events_of(&current.facts));
         }
-        let new_run_id = stamp.uuid();
+        let new_run_id = stamp.run_id();
         let behind = Reapplied { events: behind, excluded: &excluded };
         let new = reset::begin(stamp, &base, request, &new_run_id, behind)?;
         prove(&new.facts)?;

@@ -480,19 +480,19 @@ fn a_request_that_an_earlier_run_answered_is_no_new_request() {
         expect![[r#"
             ! signal-with-start order request=3: not started anew
             -- order
-            1 WorkflowExecutionStarted continued
-            2 WorkflowTaskScheduled on q
-            3 WorkflowExecutionSignaled again
-            4 WorkflowTaskStarted
-            5 WorkflowTaskCompleted
-            6 WorkflowExecutionCompleted
-            -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled paid
             4 WorkflowTaskStarted
             5 WorkflowTaskCompleted
             6 WorkflowExecutionContinuedAsNew
+            -- order
+            1 WorkflowExecutionStarted continued
+            2 WorkflowTaskScheduled on q
+            3 WorkflowExecutionSignaled again
+            4 WorkflowTaskStarted
+            5 WorkflowTaskCompleted
+            6 WorkflowExecutionCompleted
         "#]],
     );
 }
@@ -717,6 +717,35 @@ fn a_query_waits_for_the_task_that_an_update_has_brought_forward() {
         take        order
         finish      order accept=change respond=change answer=here
         ",
-        expect![[""]],
+        expect![[r#"
+            ! WorkflowNotReady: Workflow task is not scheduled yet.
+            order: task carries 1 queries
+            order: task brings change
+            update order change (send-update 3): Completed by event 6
+            query order state: here
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionUpdateAccepted change
+            6 WorkflowExecutionUpdateCompleted change of 5
+        "#]],
     );
+}
+
+#[test]
+fn run_ids_are_of_version_7_and_sort_by_time() {
+    let mut story = Story::new(Limits::default());
+    let lines =
+        ["start a", "take a", "finish a child=b", "take a", "finish a again", "reset a 4 run=1", "start c"];
+    for line in lines {
+        story.tell(line);
+        story.tell("wait 0.01ms");
+    }
+    let mut runs = story.tables.executions();
+    runs.sort_by_key(|run| run.start_time);
+    let ids: Vec<&str> = runs.iter().map(|run| run.run_id()).collect();
+    assert_eq!(ids.len(), 5);
+    // The story begins 10^12 ms after 1970.
+    assert!(ids.iter().all(|id| id.starts_with("00e8d4a5-1000-7")) && ids.is_sorted(), "{ids:?}");
 }

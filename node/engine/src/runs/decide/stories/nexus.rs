@@ -311,17 +311,17 @@ fn callbacks_are_handed_on_along_the_chain_and_told_once_at_its_end() {
             8 NexusOperationCompleted 5 "packed"
             todo: workflow task on q
             -- pack
-            1 WorkflowExecutionStarted
-            2 WorkflowTaskScheduled on q
-            3 WorkflowTaskStarted
-            4 WorkflowTaskCompleted
-            5 WorkflowExecutionFailed InProgress
-            -- pack
             1 WorkflowExecutionStarted attempt 2 continued
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionContinuedAsNew
+            -- pack
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionFailed InProgress
             -- pack
             1 WorkflowExecutionStarted continued
             2 WorkflowTaskScheduled on q

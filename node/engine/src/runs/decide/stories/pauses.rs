@@ -342,19 +342,19 @@ fn a_reset_of_a_paused_run_makes_one_that_is_not() {
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
+            4 WorkflowTaskFailed ResetWorkflow "again"
+            5 WorkflowExecutionSignaled one
+            6 WorkflowTaskScheduled on q
+            todo: workflow task on q, held
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 TimerStarted t
             6 WorkflowExecutionPaused
             7 WorkflowExecutionSignaled one
             8 WorkflowExecutionTerminated "again"
-            -- order
-            1 WorkflowExecutionStarted
-            2 WorkflowTaskScheduled on q
-            3 WorkflowTaskStarted
-            4 WorkflowTaskFailed ResetWorkflow "again"
-            5 WorkflowExecutionSignaled one
-            6 WorkflowTaskScheduled on q
-            todo: workflow task on q, held
         "#]],
     );
 }

@@ -122,14 +122,14 @@ fn a_continued_run_begins_where_the_one_before_was() {
         ",
         expect![[r#"
             -- moving
+            1 WorkflowExecutionStarted continued from 1
+            todo: wake in 1s
+            -- moving
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted AutoUpgrade on 1
             5 WorkflowExecutionContinuedAsNew
-            -- moving
-            1 WorkflowExecutionStarted continued from 1
-            todo: wake in 1s
             -- pinned
             1 WorkflowExecutionStarted continued pinned to 1
             todo: wake in 1s

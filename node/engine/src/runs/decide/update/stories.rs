@@ -436,14 +436,14 @@ fn what_an_old_run_has_not_accepted_may_be_tried_again() {
             order: task brings change
             query order change (send-update 2): ! BusyWorkflow: workflow operation can not be applied because workflow is closing
             -- order
-            1 WorkflowExecutionStarted continued
-            todo: wake in 1s
-            -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionContinuedAsNew
+            -- order
+            1 WorkflowExecutionStarted continued
+            todo: wake in 1s
         "#]],
     );
 }
@@ -732,17 +732,6 @@ fn an_update_that_is_applied_again_outlives_nonsense() {
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
-            4 WorkflowTaskCompleted
-            5 WorkflowTaskScheduled on q
-            6 WorkflowTaskStarted
-            7 WorkflowTaskCompleted
-            8 WorkflowExecutionUpdateAccepted change
-            9 WorkflowExecutionUpdateCompleted change of 8
-            10 WorkflowExecutionTerminated "again"
-            -- order
-            1 WorkflowExecutionStarted
-            2 WorkflowTaskScheduled on q
-            3 WorkflowTaskStarted
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowExecutionUpdateAdmitted
             6 WorkflowTaskScheduled on q
@@ -753,6 +742,17 @@ fn an_update_that_is_applied_again_outlives_nonsense() {
             11 WorkflowTaskCompleted
             12 WorkflowExecutionUpdateAccepted change as admitted
             13 WorkflowExecutionUpdateCompleted change of 12
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowTaskScheduled on q
+            6 WorkflowTaskStarted
+            7 WorkflowTaskCompleted
+            8 WorkflowExecutionUpdateAccepted change
+            9 WorkflowExecutionUpdateCompleted change of 8
+            10 WorkflowExecutionTerminated "again"
         "#]],
     );
 }
