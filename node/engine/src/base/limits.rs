@@ -53,6 +53,9 @@ pub struct Limits {
     pub workflow_task_retry_interval_max: Duration,
     /// `history.workflowTaskCriticalAttempts` and beyond: the time-out grows with each further attempt.
     pub workflow_task_attempts_before_backoff: i32,
+    /// `system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute`: so many workflow tasks fail in a row
+    /// before `TemporalReportedProblems` says so. Zero is never.
+    pub task_problems_before_report: usize,
     /// `history.defaultActivityRetryPolicy` and `history.defaultWorkflowRetryPolicy`, initial interval.
     pub retry_initial_interval: Duration,
     /// The same, backoff coefficient.
@@ -139,6 +142,7 @@ impl Default for Limits {
             workflow_task_timeout_max: Duration::from_secs(120),
             workflow_task_retry_interval_max: Duration::from_secs(10 * 60),
             workflow_task_attempts_before_backoff: 3,
+            task_problems_before_report: 5,
             retry_initial_interval: Duration::from_secs(1),
             retry_backoff_coefficient: 2.0,
             retry_maximum_interval_coefficient: 100.0,

@@ -198,6 +198,7 @@ fn keep(execution: &mut Execution, record: &Record) {
         R::TaskMoved { queue } => workflow_task::moved(execution, queue),
         R::CloseAttempted(attempted) => execution.tasks.close_attempted = *attempted,
         R::TaskFailure { cause } => execution.tasks.cause_of_last_failure = *cause,
+        R::TaskProblems(problems) => execution.tasks.problems = problems.clone(),
         R::TaskEnded => execution.tasks.owed = None,
 
         R::SignalRequest(id) => {

@@ -42,7 +42,7 @@ pub use self::{
     start::Origin,
     timer::Timer,
     update::{AdmittedUpdate, Updates},
-    workflow_task::{Sticky, Tasks, WorkflowTask},
+    workflow_task::{Problems, Sticky, Tasks, WorkflowTask},
 };
 use crate::{
     base::{
@@ -238,6 +238,9 @@ impl Execution {
         }
         if !self.pauses.info.is_empty() {
             shown.insert("TemporalPauseInfo".into(), Proto(keywords(self.pauses.info.iter())));
+        }
+        if let Some(problems) = self.tasks.problems.reported() {
+            shown.insert("TemporalReportedProblems".into(), Proto(keywords(problems)));
         }
         let checksums: Vec<&String> = self
             .builds

@@ -17,8 +17,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::{
     base::{codec::Proto, key::RunKey, shared::Shared, time::Time},
     runs::{
-        execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Sticky},
+        execution::{ActivityStart, Copied, CronRun, Execution, MadeByReset, Pause, Problems, Sticky},
         nexus::callback::Tried,
+        execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Problems, Sticky},
+        nexus::Settled,
     },
     semaphore::{Claim, Holder},
 };
@@ -240,6 +242,8 @@ pub enum Record {
     ChildAsked {
         initiated_event_id: i64,
     },
+    /// One more workflow task has failed or timed out.
+    TaskProblems(Problems),
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

@@ -63,5 +63,6 @@ impl Row {
             && before.builds == after.builds
             && before.versioning == after.versioning
             && before.pauses == after.pauses
+            && before.tasks.problems.reported() == after.tasks.problems.reported()
     }
 }

@@ -380,6 +380,7 @@ settings! {
     "limit.userMetadataDetailsSize" => limits.details_bytes_max: count,
     "limit.mutableStateSize.error" => limits.state_bytes_max: count,
     "history.maximumSignalsPerExecution" => limits.signals_max: signed_count,
+    "system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute" => limits.task_problems_before_report: count,
     "history.maximumBufferedEventsBatch" => limits.buffered_events_max: count,
     "history.maximumBufferedEventsSizeInBytes" => limits.buffered_bytes_max: count,
     "history.MaxBufferedQueryCount" => limits.buffered_queries_max: count,

@@ -236,6 +236,7 @@ fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceRespo
                 sync_update: settings.api.updates,
                 async_update: true,
                 worker_heartbeats: settings.api.worker_heartbeats,
+                reported_problems_search_attribute: settings.limits.task_problems_before_report > 0,
                 poller_autoscaling: true,
                 worker_poll_complete_on_shutdown: settings.api.cancel_polls_on_shutdown,
                 poller_autoscaling_auto_enroll: settings.api.pollers_scale_by_default,

@@ -270,3 +270,50 @@ def polls_that_are_refused(t):
     t.poll_activity("q" * 1001)
     t.poll("/_sys/reserved")
     t.poll(identity="i" * 1001)
+
+
+def problems(t):
+    info = t.quiet("DescribeWorkflowExecution", execution={"workflow_id": t.id}).workflow_execution_info
+    found = info.search_attributes.indexed_fields.get("TemporalReportedProblems")
+    t.note("problems", found and found.data.decode())
+
+
+def until_problems_listed(t, count):
+    query = f"WorkflowId = '{t.id}' AND TemporalReportedProblems = 'category=WorkflowTaskFailed'"
+    t.until(lambda: t.quiet("CountWorkflowExecutions", query=query).count == count, "the list")
+
+
+@script
+def reported_problems(t):
+    """Five failures in a row show in a search attribute, also across a signal, until a task is completed."""
+    t.start()
+    for attempt in range(6):
+        t.fail_task(t.poll())
+        problems(t)
+        if attempt == 1:
+            t.signal()
+    t.describe()
+    until_problems_listed(t, 1)
+    t.step(start_timer())
+    problems(t)
+    until_problems_listed(t, 0)
+
+
+@script
+def reported_problems_with_another_cause(t):
+    """The judge keeps the cause of the first attempt."""
+    t.start()
+    for _ in range(4):
+        t.fail_task(t.poll())
+    t.fail_task(t.poll(), cause="NON_DETERMINISTIC_ERROR")
+    problems(t)
+
+
+@script
+def reported_problems_of_a_closed_run(t):
+    """They stay with a run that is terminated."""
+    t.start()
+    for _ in range(5):
+        t.fail_task(t.poll(), cause="NON_DETERMINISTIC_ERROR")
+    t.terminate()
+    problems(t)

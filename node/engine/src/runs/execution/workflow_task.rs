@@ -22,8 +22,24 @@ pub struct Tasks {
     /// A close command met events that the worker had not seen; the next task will try again.
     pub close_attempted: bool,
     pub cause_of_last_failure: i32,
+    pub problems: Problems,
     /// Events that happened while a workflow task was running; they have no id yet.
     pub buffered: Vec<Shared<Proto<HistoryEvent>>>,
+}
+
+/// The tasks that have failed or timed out since one was completed.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Problems {
+    pub count: usize,
+    /// Category and cause of the latest, as the search attribute `TemporalReportedProblems` has them.
+    pub keywords: Vec<String>,
+    pub are_reported: bool,
+}
+
+impl Problems {
+    pub fn reported(&self) -> Option<&[String]> {
+        self.are_reported.then_some(&self.keywords[..])
+    }
 }
 
 /// A workflow task that is owed. Whether a worker holds it now is the leader's own knowledge.

@@ -749,3 +749,27 @@ fn run_ids_are_of_version_7_and_sort_by_time() {
     // The story begins 10^12 ms after 1970.
     assert!(ids.iter().all(|id| id.starts_with("00e8d4a5-1000-7")) && ids.is_sorted(), "{ids:?}");
 }
+
+#[test]
+fn tasks_that_keep_failing_are_reported_until_one_is_completed() {
+    let mut story = Story::new(Limits { task_problems_before_report: 2, ..Limits::default() });
+    let mut after = |lines: &str| {
+        lines.split(';').for_each(|line| story.tell(line.trim()));
+        let shown = story.tables.executions()[0].shown_search_attributes();
+        shown.get("TemporalReportedProblems").map(|value| String::from_utf8_lossy(&value.data).into_owned())
+    };
+    let timed_out = r#"["category=WorkflowTaskTimedOut","cause=WorkflowTaskTimedOutCauseStartToClose"]"#;
+    let failed =
+        r#"["category=WorkflowTaskFailed","cause=WorkflowTaskFailedCauseWorkflowWorkerUnhandledFailure"]"#;
+    assert_eq!(after("start order; take order; wait 11s"), None);
+    assert_eq!(after("new-leader; take order; wait 11s").as_deref(), Some(timed_out));
+    assert_eq!(after("take order; fail-task order").as_deref(), Some(failed));
+    assert_eq!(after("take order; wait 1m").as_deref(), Some(failed), "a silent attempt tells nothing new");
+    assert_eq!(after("take order; finish order sticky=s"), None);
+    assert_eq!(
+        after("signal order; take order; fail-task order; take order; fail-task order"),
+        None,
+        "a cache"
+    );
+    assert_eq!(after("take order; fail-task order; take order; terminate order").as_deref(), Some(failed));
+}

@@ -21,10 +21,11 @@ use crate::{
     },
     runs::{
         decide::{
-            Decided, query,
+            Decided, cause_name, query,
             terminate::{self, SERVER_IDENTITY},
             update,
         },
+        execution::Problems,
         fact::Record,
         reply::Reply,
         request::TaskEnd,
@@ -139,6 +140,9 @@ pub fn end_attempt(turn: &mut Turn<'_>, end: TaskEnd, failed: Option<WorkflowTas
         turn.record(Record::TaskFailure { cause: cause as i32 });
     }
     let off_sticky = started.is_some_and(|started| !started.sticky);
+    if off_sticky || turn.execution.tasks.sticky.is_none() {
+        count_problem(turn, &end, task.written);
+    }
     match end {
         // Nobody has had it.
         TaskEnd::TimedOut(TimeoutType::ScheduleToStart) => count_attempt(turn, 0, off_sticky),
@@ -146,6 +150,26 @@ pub fn end_attempt(turn: &mut Turn<'_>, end: TaskEnd, failed: Option<WorkflowTas
     }
     update::release(turn);
     query::refuse_if_failing(turn);
+}
+
+/// Tasks that fail again and again show in a search attribute, with the latest cause.
+fn count_problem(turn: &mut Turn<'_>, end: &TaskEnd, is_written: bool) {
+    let before = &turn.execution.tasks.problems;
+    let of = |category: &str, cause: &str| {
+        vec![format!("category={category}"), format!("cause={category}Cause{cause}")]
+    };
+    let keywords = match end {
+        // No worker is to blame.
+        TaskEnd::TimedOut(TimeoutType::ScheduleToStart)
+        | TaskEnd::Failed { cause: WorkflowTaskFailedCause::ForceCloseCommand } => return,
+        TaskEnd::Failed { cause } => of("WorkflowTaskFailed", &cause_name(*cause)),
+        // SDKs report the failure of a first attempt, and let those that follow time out.
+        TaskEnd::TimedOut(_) if !is_written && before.count > 0 => before.keywords.clone(),
+        TaskEnd::TimedOut(_) => of("WorkflowTaskTimedOut", "StartToClose"),
+    };
+    let count = before.count + 1;
+    let are_reported = (1..=count).contains(&turn.stamp.limits.task_problems_before_report);
+    turn.record(Record::TaskProblems(Problems { count, keywords, are_reported }));
 }
 
 /// The run is about to be paused: a task that nobody has taken yet is failed. If only updates had needed it, it
