@@ -175,6 +175,7 @@ fn keep(execution: &mut Execution, record: &Record) {
             start::created(execution, request_id, user_metadata.as_ref())
         }
         R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
+        R::CronRun(run) => execution.origin.cron_run = Some(run.clone()),
         R::RetainUntil(time) => execution.retain_until = Some(*time),
         R::SetBack(now) => execution.set_back(*now),
         #[cfg(feature = "next-release")]

@@ -39,7 +39,7 @@ pub use self::{
     request::{AttachedRequest, Requests},
     reset::{Copied, MadeByReset, Resets},
     skipping::{Skipping, begins_ahead, skipped_before},
-    start::Origin,
+    start::{CronRun, Origin},
     timer::Timer,
     update::{AdmittedUpdate, Updates},
     workflow_task::{Problems, Sticky, Tasks, WorkflowTask},

@@ -20,6 +20,7 @@ use crate::{
         execution::{ActivityStart, Copied, CronRun, Execution, MadeByReset, Pause, Problems, Sticky},
         nexus::callback::Tried,
         execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Problems, Sticky},
+        execution::{ActivityStart, Copied, CronRun, Execution, MadeByReset, Pause, Problems, Sticky},
         nexus::Settled,
     },
     semaphore::{Claim, Holder},
@@ -244,6 +245,8 @@ pub enum Record {
     },
     /// One more workflow task has failed or timed out.
     TaskProblems(Problems),
+    /// The run continues one that its cron schedule began like this.
+    CronRun(CronRun),
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

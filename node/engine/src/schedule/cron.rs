@@ -38,11 +38,16 @@ pub enum CronError {
     Descriptor(String),
     #[error("failed to parse field {0}")]
     Field(String),
+    #[error("no time can be found to satisfy the schedule")]
+    Never,
 }
 
 /// The text with which a start is refused whose cron schedule has `error`.
-pub fn refusal(_error: &CronError) -> &'static str {
-    "invalid CronSchedule."
+pub fn refusal(error: &CronError) -> &'static str {
+    match error {
+        CronError::Never => "invalid CronSchedule, no time can be found to satisfy the schedule",
+        _ => "invalid CronSchedule.",
+    }
 }
 
 /// The first time of a workflow's cron schedule after `after`. None if the schedule is invalid or names no
@@ -77,7 +82,9 @@ pub fn backoff(schedule: &str, last: Time, now: Time) -> Option<Duration> {
 
 /// Whether a workflow's cron schedule can be followed.
 pub fn check(schedule: &str) -> Result<(), CronError> {
-    CronSchedule::parse(schedule).map(|_| ())
+    // A date that comes at all comes in any twelve years, so the last ones of the calendar stand for all.
+    const SINCE: Time = Time((LATEST_SECOND - 12 * 366 * 86_400) * SECOND_NANOS);
+    CronSchedule::parse(schedule)?.next(SINCE).map(|_| ()).ok_or(CronError::Never)
 }
 
 #[derive(Debug)]
@@ -237,6 +244,16 @@ mod tests {
         assert_eq!(next("@hourly"), Some(29 * 60));
         assert_eq!(next("CRON_TZ=Asia/Tokyo 0 3 * * *"), Some(29 * 60));
         assert_eq!(next("0 0 31 2 *"), None);
+    }
+
+    #[test]
+    fn a_date_that_never_comes_is_refused() {
+        for never in ["0 0 31 2 *", "0 0 30 2 *", "0 0 31 4,6,9,11 *", "TZ=Asia/Tokyo * * 30-31 FEB ?"] {
+            assert_eq!(check(never), Err(CronError::Never), "{never}");
+        }
+        for rare in ["0 0 29 2 *", "0 0 31 2 MON", "@every 2000000h"] {
+            assert_eq!(check(rare), Ok(()), "{rare}");
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 from ..case import script
 from ..commands import (
+    cancel_workflow,
     complete_workflow,
     continue_as_new,
     fail_workflow,
@@ -97,6 +98,14 @@ def signals_during_the_delay(t):
     t.poll(timeout=3)
     t.cancel()
     t.step(complete_workflow())
+
+
+@script
+def signal_with_start_during_the_delay(t):
+    """On the judge it ends the delay."""
+    t.start()
+    t.step(continue_as_new(t, backoff_start_interval=seconds(600)))
+    t.signal_with_start()
 
 
 @script(seconds=2)
@@ -196,8 +205,7 @@ def continued_without_a_policy(t):
 
 @script(seconds=4)
 def continued_from_cron(t):
-    """The schedule goes on only if the command says so."""
+    """The command may name another schedule."""
     t.start(cron_schedule="@every 1s")
     t.step(continue_as_new(t, cron_schedule="@every 2s"))
-    t.step(continue_as_new(t))
-    t.step(complete_workflow())
+    t.step(cancel_workflow())

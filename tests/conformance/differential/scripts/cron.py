@@ -71,7 +71,7 @@ def canceled(t):
 
 @script(seconds=5)
 def continued_by_command(t):
-    """A run that continues as new keeps the schedule, and its successor begins at once."""
+    """The successor begins at once. On the judge it has no schedule, and is the last run."""
     t.start(cron_schedule=EVERY)
     t.step(continue_as_new(t))
     t.step(complete_workflow("done"))
@@ -99,6 +99,32 @@ def refused(t):
     t.start(cron_schedule="* * * * *", workflow_start_delay=seconds(1))
     t.start(cron_schedule="0 0 1 1 *", request_eager_execution=True)
     t.terminate()
+
+
+@script
+def never(t):
+    """A date that never comes is refused, of a child too."""
+    for schedule in ["0 0 31 2 *", "0 0 30 2 *", "0 0 31 4,6,9,11 *"]:
+        t.start(cron_schedule=schedule)
+    t.signal_with_start(cron_schedule="0 0 31 2 *")
+    t.start()
+    t.step(start_child(t, cron_schedule="0 0 31 2 *"))
+
+
+@script
+def continued_with_a_date_that_never_comes(t):
+    """The judge does not look at the schedule of this command."""
+    t.start()
+    t.step(continue_as_new(t, cron_schedule="0 0 31 2 *", backoff_start_interval=seconds(600)))
+
+
+@script
+def canceled_in_its_pause(t):
+    """The workflow's code does not heed the request; on the judge another run follows."""
+    t.start(cron_schedule="@every 600s")
+    t.cancel()
+    t.step(complete_workflow())
+    t.note("goes on", t.is_running())
 
 
 @script

@@ -19,10 +19,14 @@ use everlog_proto::api::{
 use prost::Message;
 
 use crate::{
-    base::time::{self, duration, proto_duration, set_duration},
+    base::{
+        codec::Proto,
+        time::{self, duration, proto_duration, set_duration},
+    },
     runs::{
         decide::{BadCommand, attributes, claim, command, retry, start, terminate, time_skipping},
-        execution::Execution,
+        execution::{CronRun, Execution},
+        fact::Record,
         turn::Turn,
     },
     schedule::cron,
@@ -75,8 +79,14 @@ pub fn by_command(
         memo: a.memo.clone(),
         search_attributes: a.search_attributes.clone(),
         cron_schedule: a.cron_schedule.clone(),
-        ..inherited(turn)
+        ..Default::default()
     };
+    let mut cron_run = None;
+    if a.cron_schedule.is_empty() && !cron_schedule(&turn.execution).is_empty() {
+        started.cron_schedule = turn.execution.start.cron_schedule.clone();
+        cron_run = Some(next_cron_run(&turn.execution).into());
+    }
+    let mut started = inherited(turn, started);
     put_versions(turn, a, has_queue, &mut started);
     turn.full_event(
         turn.now(),
@@ -84,7 +94,7 @@ pub fn by_command(
         command.user_metadata.clone(),
         Vec::new(),
     );
-    begin(turn, new_run_id, started, backoff);
+    begin(turn, new_run_id, started, backoff, |next| keep_cron_run(next, cron_run));
     claim::hand_on(turn);
     terminate::closed(turn);
     Ok(())
@@ -121,10 +131,11 @@ pub fn retry(turn: &mut Turn<'_>, after: Duration, failure: Failure) -> String {
         continued_failure: Some(failure),
         last_completion_result: old.start.last_completion_result.clone(),
         attempt: old.start.attempt + 1,
-        ..same_again(turn)
+        ..inherited(turn, same_again(old))
     };
+    let cron_run = old.origin.cron_run.clone();
     old.versioning.put_for_retry(&old.start, &mut started);
-    begin(turn, new_run_id.clone(), started, after);
+    begin(turn, new_run_id.clone(), started, after, |next| keep_cron_run(next, cron_run));
     new_run_id
 }
 
@@ -132,7 +143,7 @@ pub fn retry(turn: &mut Turn<'_>, after: Duration, failure: Failure) -> String {
 /// is no schedule; the caller writes the event that closes the old run.
 pub fn cron(turn: &mut Turn<'_>, result: Option<Payloads>, failure: Option<Failure>) -> String {
     let old = &turn.execution;
-    let Some(backoff) = cron::backoff(&old.start.cron_schedule, old.execution_time, turn.now()) else {
+    let Some(backoff) = cron::backoff(cron_schedule(old), old.execution_time, turn.now()) else {
         return String::new();
     };
     let new_run_id = turn.stamp.run_id();
@@ -142,15 +153,30 @@ pub fn cron(turn: &mut Turn<'_>, result: Option<Payloads>, failure: Option<Failu
         continued_failure: failure,
         last_completion_result: if failed { old.start.last_completion_result.clone() } else { result },
         attempt: 1,
-        ..same_again(turn)
+        ..inherited(turn, next_cron_run(old).0)
     };
-    begin(turn, new_run_id.clone(), started, backoff);
+    begin(turn, new_run_id.clone(), started, backoff, |_| {});
     new_run_id
 }
 
+/// The schedule that outlasts a run. A cancel request ends it, whatever the workflow's code makes of the request.
+fn cron_schedule(execution: &Execution) -> &str {
+    if execution.requests.cancel_requested { "" } else { &execution.start.cron_schedule }
+}
+
+/// The next time of a cron schedule begins like the last one, not with the input of a run that continued it.
+fn next_cron_run(execution: &Execution) -> Proto<WorkflowExecutionStartedEventAttributes> {
+    execution.origin.cron_run.as_deref().cloned().unwrap_or_else(|| Proto(same_again(execution)))
+}
+
+pub(super) fn keep_cron_run(next: &mut Turn<'_>, cron_run: Option<CronRun>) {
+    if let Some(cron_run) = cron_run {
+        next.record(Record::CronRun(cron_run));
+    }
+}
+
 /// What a run has that does the same as the one before it.
-fn same_again(turn: &Turn<'_>) -> WorkflowExecutionStartedEventAttributes {
-    let old = &turn.execution;
+fn same_again(old: &Execution) -> WorkflowExecutionStartedEventAttributes {
     WorkflowExecutionStartedEventAttributes {
         workflow_type: old.start.workflow_type.clone(),
         task_queue: old.start.task_queue.clone(),
@@ -161,8 +187,8 @@ fn same_again(turn: &Turn<'_>) -> WorkflowExecutionStartedEventAttributes {
         header: old.start.header.clone(),
         memo: memo(old),
         search_attributes: search_attributes(old),
-        cron_schedule: old.start.cron_schedule.clone(),
-        ..inherited(turn)
+        cron_schedule: cron_schedule(old).to_owned(),
+        ..Default::default()
     }
 }
 
@@ -173,8 +199,11 @@ fn initiator(a: &ContinueAsNewWorkflowExecutionCommandAttributes) -> ContinueAsN
     }
 }
 
-/// What every run of a chain has from the one before it.
-fn inherited(turn: &Turn<'_>) -> WorkflowExecutionStartedEventAttributes {
+/// Adds what every run of a chain has from the one before it.
+fn inherited(
+    turn: &Turn<'_>,
+    own: WorkflowExecutionStartedEventAttributes,
+) -> WorkflowExecutionStartedEventAttributes {
     let old = &turn.execution;
     WorkflowExecutionStartedEventAttributes {
         continued_execution_run_id: old.run_id().to_owned(),
@@ -197,7 +226,7 @@ fn inherited(turn: &Turn<'_>) -> WorkflowExecutionStartedEventAttributes {
         priority: old.start.priority.clone(),
         prev_auto_reset_points: Some(reset_points(turn)),
         workflow_id: old.workflow_id().to_owned(),
-        ..Default::default()
+        ..own
     }
 }
 
@@ -216,6 +245,7 @@ fn begin(
     new_run_id: String,
     mut started: WorkflowExecutionStartedEventAttributes,
     backoff: Duration,
+    prepare: impl FnOnce(&mut Turn<'_>),
 ) {
     // Runs of a chain follow each other at a minimum distance, so that a tight loop cannot flood the log.
     let lifetime = turn.now().since(turn.execution.execution_time);
@@ -227,7 +257,7 @@ fn begin(
     let create_request_id = turn.stamp.uuid();
     let metadata = turn.execution.origin.user_metadata.as_ref().map(|metadata| metadata.0.clone());
     let key = turn.execution.key().workflow.run(&new_run_id);
-    let run = start::begin(turn.stamp, key, started, create_request_id, metadata, Vec::new());
+    let run = start::begin(turn.stamp, key, started, create_request_id, metadata, prepare);
     turn.successor = Some(Box::new(run));
 }
 
@@ -288,6 +318,10 @@ fn validated(
         let policy = retry::with_defaults(Some(policy), limits);
         retry::validate(&policy)
             .map_err(|why| bad(format!("invalid WorkflowRetryPolicy on {ON}: {why}. {of}")))?;
+    }
+    if !a.cron_schedule.is_empty() {
+        cron::check(&a.cron_schedule)
+            .map_err(|error| bad(format!("invalid CronSchedule on {ON}: {}. {of}", cron::refusal(&error))))?;
     }
     let execution_timeout = set_duration(old.start.workflow_execution_timeout.as_ref());
     let run_timeout = set_duration(a.workflow_run_timeout.as_ref())

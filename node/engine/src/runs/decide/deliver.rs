@@ -126,7 +126,10 @@ fn is_child_of(execution: &Execution, sent: &Message) -> bool {
 fn release(turn: &mut Turn<'_>) {
     if turn.execution.parent.holds {
         turn.record(Record::HeldByParent(false));
-        workflow_task::schedule_if_needed(turn);
+        match turn.execution.requests.cancel_requested {
+            true => workflow_task::schedule_even_backing_off(turn),
+            false => workflow_task::schedule_if_needed(turn),
+        }
     }
 }
 

@@ -28,6 +28,7 @@ use crate::{
     },
     runs::{
         decide::{
+            continue_as_new,
             terminate::{self, SERVER_IDENTITY},
             workflow_task,
         },
@@ -113,6 +114,7 @@ pub fn begin(
         request_id: request.request_id.clone(),
         time: stamp.now,
     });
+    continue_as_new::keep_cron_run(&mut turn, base.execution.origin.cron_run.clone());
     fail_task(&mut turn, base, request);
     fail_started_activities(&mut turn, base, request);
     // A signal that was acknowledged and comes again under its id is known.

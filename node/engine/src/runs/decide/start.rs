@@ -136,7 +136,12 @@ pub fn signal_with_start<'a>(
         }
         signal::check_room(&current)?;
         signal::add(&mut current, &signal, None);
-        workflow_task::schedule_even_backing_off(&mut current);
+        // It ends a start delay, but not the pause between two runs or before the first time of a cron schedule.
+        let start = &current.execution.start;
+        match start.continued_execution_run_id.is_empty() && start.cron_schedule.is_empty() {
+            true => workflow_task::schedule_even_backing_off(&mut current),
+            false => workflow_task::schedule_if_needed(&mut current),
+        }
         return Ok(StartDecided { current: Some(current), new: None, reply });
     }
     // A repetition begins no second run when the first one is over.
@@ -393,16 +398,17 @@ fn end_replaced(old: &mut Turn<'_>, new_run_id: &str) {
     terminate::end(old, reason, Some(details), SERVER_IDENTITY, Vec::new());
 }
 
-/// Opens a run: its first event, and its first workflow task unless that has to wait.
+/// Opens a run: its first event, what `prepare` adds, and its first workflow task unless that has to wait.
 pub fn begin(
     stamp: &Stamp<'_>,
     key: RunKey,
     attributes: WorkflowExecutionStartedEventAttributes,
     create_request_id: String,
     user_metadata: Option<UserMetadata>,
-    links: Vec<Link>,
+    prepare: impl FnOnce(&mut Turn<'_>),
 ) -> NewRun {
-    let mut turn = open(stamp, key, attributes, create_request_id, user_metadata, links);
+    let mut turn = open(stamp, key, attributes, create_request_id, user_metadata, Vec::new());
+    prepare(&mut turn);
     workflow_task::schedule_if_needed(&mut turn);
     close(turn)
 }

@@ -55,6 +55,7 @@ pub(super) fn start_request(id: &str, words: &[&str]) -> StartWorkflowExecutionR
         workflow_run_timeout: seconds("run-timeout"),
         workflow_task_timeout: seconds("task-timeout"),
         workflow_start_delay: seconds("delay"),
+        cron_schedule: word(words, "cron").unwrap_or_default().replace('_', " "),
         request_id: word(words, "request")
             .map_or_else(|| format!("start-{id}-{}", words.len()), str::to_owned),
         identity: "client".into(),
@@ -238,6 +239,7 @@ pub(super) fn command(word: &str) -> Command {
                         Some("cancel") => ParentClosePolicy::RequestCancel,
                         _ => ParentClosePolicy::Unspecified,
                     } as i32,
+                    cron_schedule: part("cron").unwrap_or_default().replace('_', " "),
                     retry_policy: part("retry").map(|attempts| retry_policy(&format!("1s,{attempts}"))),
                     ..Default::default()
                 },
@@ -292,6 +294,10 @@ pub(super) fn command(word: &str) -> Command {
             Attrs::ContinueAsNewWorkflowExecutionCommandAttributes(
                 ContinueAsNewWorkflowExecutionCommandAttributes {
                     search_attributes: limited(part("key"), None),
+                    workflow_type: part("type").map(|name| WorkflowType { name: name.into() }),
+                    input: part("input").map(payloads),
+                    backoff_start_interval: seconds("backoff"),
+                    cron_schedule: part("cron").unwrap_or_default().replace('_', " "),
                     ..Default::default()
                 },
             ),

@@ -1,0 +1,72 @@
+//! Runs that follow each other: cron schedules and continue-as-new.
+
+use super::{check, expect};
+use crate::{base::limits::Limits, testing::Story};
+
+/// Type and input of the run that is open at the end of a story.
+fn open_run(lines: &str) -> Option<String> {
+    let mut story = Story::new(Limits::default());
+    lines.split(';').for_each(|line| story.tell(line.trim()));
+    let run = story.tables.executions().into_iter().find(|run| run.is_running())?;
+    let input = run.start.input.as_ref().map_or(&[][..], |input| &input.payloads[0].data);
+    Some(format!("{} {}", run.workflow_type(), String::from_utf8_lossy(input)))
+}
+
+#[test]
+fn a_cron_schedule_outlasts_continue_as_new_and_begins_as_at_first() {
+    let continued = "start job cron=@every_60s input=first; wait 61s; take job; finish job again=type:Page,input:2; \
+                     wait 1s; take job; finish job again=input:3; wait 1s; take job";
+    assert_eq!(open_run(continued).as_deref(), Some("Page 3"));
+    for end in
+        ["finish job complete", "finish job fail=x", "finish job; reset job 4; take job; finish job complete"]
+    {
+        assert_eq!(open_run(&format!("{continued}; {end}")).as_deref(), Some("Type first"), "{end}");
+    }
+    let replaced = "finish job again=input:4,cron:@hourly; wait 1s; take job; finish job complete";
+    assert_eq!(open_run(&format!("{continued}; {replaced}")).as_deref(), Some("Page 4"));
+}
+
+#[test]
+fn a_cancel_request_ends_a_cron_schedule_however_the_run_ends() {
+    let paused = "start job cron=@every_60s retry=1s,2; wait 60s; take job; finish job complete";
+    assert!(open_run(paused).is_some());
+    for end in [
+        "complete",
+        "fail=x!",
+        "again; wait 61s; take job; finish job complete",
+        "fail=x; wait 61s; take job; finish job complete",
+    ] {
+        assert_eq!(open_run(&format!("{paused}; cancel job; take job; finish job {end}")), None, "{end}");
+    }
+}
+
+#[test]
+fn commands_with_a_date_that_never_comes_are_refused() {
+    check(
+        "
+        start  job
+        take   job
+        finish job again=cron:0_0_31_2_*
+        signal job
+        take   job
+        finish job child=c,cron:0_0_30_2_*
+        ",
+        expect![[""]],
+    );
+}
+
+#[test]
+fn signal_with_start_waits_for_the_pause_between_runs() {
+    check(
+        "
+        start  order
+        take   order
+        wait   1s
+        finish order again=backoff:20s
+        signal-with-start order request=one
+        start  job cron=@every_60s
+        signal-with-start job request=two
+        ",
+        expect![[""]],
+    );
+}
