@@ -67,6 +67,7 @@ impl Work {
                 Request::Terminate(Box::new(TerminateWorkflowExecutionRequest {
                     workflow_execution: Some(execution),
                     reason: batch.reason.clone(),
+                    details: operation.details.clone(),
                     identity: operation.identity.clone(),
                     ..Default::default()
                 }))

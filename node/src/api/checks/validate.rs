@@ -245,6 +245,16 @@ pub(crate) fn start_delay(cron: &str, delay: &mut Option<prost_types::Duration>)
     timeout(delay, "WorkflowStartDelaySeconds")
 }
 
+pub(crate) fn signal_name(name: &str, limits: &Limits) -> Check {
+    if name.is_empty() {
+        return invalid("SignalName is not set on request.");
+    }
+    if name.len() > limits.id_bytes_max {
+        return invalid("SignalName length exceeds limit.");
+    }
+    Ok(())
+}
+
 pub(crate) fn cron(schedule: &str) -> Check {
     match cron::check(schedule) {
         Err(error) if !schedule.is_empty() => invalid(cron::refusal(&error)),

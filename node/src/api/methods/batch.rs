@@ -31,6 +31,15 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
     check(&request)?;
     check_targets(&request)?;
     check_operation(&request)?;
+    match &request.operation {
+        Some(Operation::ResetOperation(operation)) => {
+            reset::check_signals(&scope, &operation.post_reset_operations)?
+        }
+        Some(Operation::TerminationOperation(operation)) => {
+            validate::blob(operation.details.as_ref(), &scope.limits)?
+        }
+        _ => {}
+    }
     if let Some(Operation::UpdateWorkflowOptionsOperation(operation)) = &mut request.operation
         && let Some(options) = &mut operation.workflow_execution_options
     {

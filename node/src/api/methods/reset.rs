@@ -5,7 +5,7 @@ use everlog_engine::{
     runs::{reply::Reply, request::Request, versioning::newest_form},
 };
 use everlog_proto::api::{
-    workflow::v1::{VersioningOverride, post_reset_operation::Variant},
+    workflow::v1::{PostResetOperation, VersioningOverride, post_reset_operation::Variant},
     workflowservice::v1::{
         ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse, UpdateWorkflowExecutionOptionsRequest,
         UpdateWorkflowExecutionOptionsResponse,
@@ -38,6 +38,7 @@ pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionReque
             time_skipping::check(&scope, &mut options.time_skipping_config)?;
         }
     }
+    check_signals(&scope, &request.post_reset_operations)?;
     let given = overrides_behind(&request);
     let asked = Request::Reset { request: Box::new(request), to: None };
     let (scope, key, asked, given, run_id) = (&scope, &key, &asked, &given, &execution.run_id);
@@ -54,6 +55,18 @@ pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionReque
         }
     })
     .await
+}
+
+/// Signals that come with a reset have the limits of all signals.
+pub(crate) fn check_signals(scope: &Scope, operations: &[PostResetOperation]) -> Result<(), Status> {
+    for operation in operations {
+        if let Some(Variant::SignalWorkflow(signal)) = &operation.variant {
+            validate::signal_name(&signal.signal_name, &scope.limits)?;
+            validate::links(&signal.links, scope.call.shared.api(&scope.namespace.name))?;
+            validate::blob(signal.input.as_ref(), &scope.limits)?;
+        }
+    }
+    Ok(())
 }
 
 /// What new options of a reset say about versions.

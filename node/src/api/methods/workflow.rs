@@ -32,12 +32,7 @@ const TERMINATE_REASON: &str = "terminated by user via frontend";
 pub(crate) async fn signal(scope: Scope, request: SignalWorkflowExecutionRequest) -> Answer {
     let limits = &scope.limits;
     let execution = validate::execution(request.workflow_execution.as_ref())?.clone();
-    if request.signal_name.is_empty() {
-        return Err(Status::invalid_argument("SignalName is not set on request."));
-    }
-    if request.signal_name.len() > limits.id_bytes_max {
-        return Err(Status::invalid_argument("SignalName length exceeds limit."));
-    }
+    validate::signal_name(&request.signal_name, limits)?;
     validate::request_id(&request.request_id, limits)?;
     validate::links(&request.links, scope.call.shared.api(&scope.namespace.name))?;
     validate::blob(request.input.as_ref(), limits)?;

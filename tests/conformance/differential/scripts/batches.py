@@ -68,6 +68,17 @@ def terminate_by_query(t):
 
 
 @script(seconds=3)
+def terminate_with_details(t):
+    """The judge drops them."""
+    query = several(t, 1)
+    start_batch(t, visibility_query=query, termination_operation={"details": payloads("d")})
+    done(t)
+    last = t.events(t.other("0"))[-1].workflow_execution_terminated_event_attributes
+    t.note("details", [payload.data for payload in last.details.payloads])
+    endings(t)
+
+
+@script(seconds=3)
 def terminate_by_list(t):
     """All that are named, here by the newer field."""
     several(t)

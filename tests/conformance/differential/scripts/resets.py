@@ -336,16 +336,19 @@ def time_outs_begin_anew(t):
 
 
 @script
-def with_options(t):
-    """Operations behind the reset: only options."""
+def with_a_signal(t):
+    """The judge refuses it."""
     t.start()
     t.step(start_timer())
-    reset(
-        t,
-        4,
-        request_id="one",
-        post_reset_operations=[{"signal_workflow": {"signal_name": "x", "input": payloads(1)}}],
-    )
+    reset(t, 4, request_id="nameless", post_reset_operations=[{"signal_workflow": {}}])
+    reset(t, 4, post_reset_operations=[{"signal_workflow": {"signal_name": "x", "input": payloads(1)}}])
+
+
+@script
+def with_options(t):
+    """Options behind the reset."""
+    t.start()
+    t.step(start_timer())
     reset(t, 4, request_id="two", post_reset_operations=[{}])
     reset(
         t,

@@ -123,7 +123,7 @@ pub fn begin(
     }
     reapply::reapply(&mut turn, behind);
     for operation in &request.post_reset_operations {
-        reapply::carry_out(&mut turn, operation)?;
+        reapply::carry_out(&mut turn, operation, &request.identity)?;
     }
     workflow_task::schedule_even_backing_off(&mut turn);
     Ok(NewRun { execution: turn.execution, volatile: turn.volatile, facts: turn.facts })

@@ -1,4 +1,4 @@
-//! `reset order 4 run=1 request=r exclude=signal,update priority=2`: back to before an event of the
+//! `reset order 4 run=1 request=r exclude=signal,update priority=2 signal=go`: back to before an event of the
 //! workflow's first run (or the current one). `set-priority order 2`: another option of a running one.
 
 use everlog_proto::api::{
@@ -6,7 +6,7 @@ use everlog_proto::api::{
     enums::v1::ResetReapplyExcludeType as Exclude,
     workflow::v1::{
         PostResetOperation, WorkflowExecutionOptions,
-        post_reset_operation::{UpdateWorkflowOptions, Variant},
+        post_reset_operation::{SignalWorkflow, UpdateWorkflowOptions, Variant},
     },
     workflowservice::v1::{ResetWorkflowExecutionRequest, UpdateWorkflowExecutionOptionsRequest},
 };
@@ -25,7 +25,11 @@ impl Story {
             workflow_task_finish_event_id: point,
             request_id: word(words, "request").map_or_else(|| format!("reset-{point}"), str::to_owned),
             reset_reapply_exclude_types: excluded.map(|name| exclude(name) as i32).collect(),
-            post_reset_operations: word(words, "priority").map(operation).into_iter().collect(),
+            post_reset_operations: word(words, "priority")
+                .map(operation)
+                .into_iter()
+                .chain(word(words, "signal").map(signal))
+                .collect(),
             ..Default::default()
         }
     }
@@ -61,6 +65,11 @@ fn operation(key: &str) -> PostResetOperation {
     let (options, mask) = priority(key);
     let update = UpdateWorkflowOptions { workflow_execution_options: Some(options), update_mask: Some(mask) };
     PostResetOperation { variant: Some(Variant::UpdateWorkflowOptions(update)) }
+}
+
+fn signal(name: &str) -> PostResetOperation {
+    let signal = SignalWorkflow { signal_name: name.into(), ..Default::default() };
+    PostResetOperation { variant: Some(Variant::SignalWorkflow(signal)) }
 }
 
 pub(super) fn options_request(words: &[&str]) -> UpdateWorkflowExecutionOptionsRequest {

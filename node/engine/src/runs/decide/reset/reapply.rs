@@ -7,6 +7,7 @@ use everlog_proto::api::{
         WorkflowExecutionUpdateAdmittedEventAttributes, history_event::Attributes,
     },
     workflow::v1::{PostResetOperation, post_reset_operation::Variant},
+    workflowservice::v1::SignalWorkflowExecutionRequest,
 };
 
 use crate::{
@@ -15,7 +16,12 @@ use crate::{
         planted::{self, Bug},
         reject::Reject,
     },
-    runs::{decide::options, execution::Execution, fact::Event, turn::Turn},
+    runs::{
+        decide::{options, signal},
+        execution::Execution,
+        fact::Event,
+        turn::Turn,
+    },
 };
 
 /// Events that happened behind the point, in order, and what is not to be taken from them.
@@ -117,20 +123,38 @@ fn with_start(mut attributes: Attributes, started_event_id: i64) -> Attributes {
     attributes
 }
 
-/// Of what may be asked for behind a reset, the real server does one thing.
 pub(super) fn check_operation(operation: &PostResetOperation) -> Result<(), Reject> {
-    let kind = match &operation.variant {
-        Some(Variant::UpdateWorkflowOptions(_)) => return Ok(()),
-        Some(Variant::SignalWorkflow(_)) => "*workflow.PostResetOperation_SignalWorkflow_",
-        None => "<nil>",
-    };
-    Err(Reject::InvalidArgument(format!("unsupported post reset operation: {kind}")))
+    match operation.variant {
+        Some(_) => Ok(()),
+        None => Err(Reject::InvalidArgument("unsupported post reset operation: <nil>".into())),
+    }
 }
 
-pub(super) fn carry_out(turn: &mut Turn<'_>, operation: &PostResetOperation) -> Result<(), Reject> {
-    let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else { return Ok(()) };
-    let asked = update.workflow_execution_options.clone().unwrap_or_default();
-    let paths = update.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
-    options::apply(turn, &asked, paths, "")?;
+/// Does what was asked for with the reset, before the new run's first task.
+pub(super) fn carry_out(
+    turn: &mut Turn<'_>,
+    operation: &PostResetOperation,
+    identity: &str,
+) -> Result<(), Reject> {
+    match &operation.variant {
+        Some(Variant::UpdateWorkflowOptions(update)) => {
+            let asked = update.workflow_execution_options.clone().unwrap_or_default();
+            let paths = update.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
+            options::apply(turn, &asked, paths, "")?;
+        }
+        Some(Variant::SignalWorkflow(asked)) => {
+            let request = SignalWorkflowExecutionRequest {
+                signal_name: asked.signal_name.clone(),
+                input: asked.input.clone(),
+                header: asked.header.clone(),
+                links: asked.links.clone(),
+                identity: identity.to_owned(),
+                ..Default::default()
+            };
+            signal::check_room(turn)?;
+            signal::add(turn, &request, None);
+        }
+        None => {}
+    }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Runs that follow each other: cron schedules and continue-as-new.
+//! Runs that follow each other: cron schedules, continue-as-new, resets.
 
 use super::{check, expect};
 use crate::{base::limits::Limits, testing::Story};
@@ -66,6 +66,22 @@ fn signal_with_start_waits_for_the_pause_between_runs() {
         signal-with-start order request=one
         start  job cron=@every_60s
         signal-with-start job request=two
+        ",
+        expect![[""]],
+    );
+}
+
+#[test]
+fn a_signal_of_a_reset_comes_once_behind_those_that_are_applied_again() {
+    check(
+        "
+        start  order
+        take   order
+        finish order
+        signal order before
+        wait   1s
+        reset  order 4 signal=with
+        reset  order 4 signal=with
         ",
         expect![[""]],
     );
