@@ -148,6 +148,13 @@ impl<'a> Turn<'a> {
         self.fact(Fact::Event(event));
     }
 
+    /// Adds an event that another run had buffered. It happens now, and keeps its links and its principal.
+    pub fn adopt(&mut self, mut event: HistoryEvent) {
+        event.event_time = Some(self.now().proto());
+        self.number(&mut event);
+        self.fact(Fact::Event(Event::new(event)));
+    }
+
     /// An event that older workers may skip.
     pub fn ignorable_event(&mut self, attributes: Attributes, links: Vec<Link>) -> i64 {
         self.worker_may_ignore = true;

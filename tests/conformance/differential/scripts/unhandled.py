@@ -34,13 +34,24 @@ def other_commands_are_discarded_too(t):
 
 @script
 def every_close_command(t):
-    """Fail, cancel and continue-as-new are refused in the same way."""
-    for close in (fail_workflow(), cancel_workflow(), continue_as_new(t)):
+    """Fail, cancel and continue-as-new as another type are refused in the same way."""
+    for close in (fail_workflow(), cancel_workflow(), continue_as_new(t, workflow_type={"name": "another"})):
         t.start()
         task = t.poll()
         t.signal()
         t.complete(task, close)
         t.step(complete_workflow())
+
+
+@script(seconds=2)
+def continued_with_signals_buffered(t):
+    """The judge refuses this too."""
+    t.start()
+    task = t.poll()
+    t.signal("one")
+    t.signal("two")
+    t.complete(task, continue_as_new(t))
+    t.step(complete_workflow())
 
 
 @script

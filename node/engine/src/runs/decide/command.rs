@@ -152,7 +152,14 @@ pub fn run(
         let Some(attributes) = command.attributes.as_ref().filter(|attributes| fits(kind, attributes)) else {
             return Err(missing_attributes(kind));
         };
-        if is_close(kind) && turn.unseen > 0 && !planted::is(Bug::UnseenEventsDroppedAtClose) {
+        let is_unhandled = match attributes {
+            _ if turn.unseen == 0 => false,
+            Attrs::ContinueAsNewWorkflowExecutionCommandAttributes(a) => {
+                !continue_as_new::takes_unseen(turn, a)
+            }
+            _ => is_close(kind),
+        };
+        if is_unhandled && !planted::is(Bug::UnseenEventsDroppedAtClose) {
             return Err(BadCommand::new(Cause::UnhandledCommand, ""));
         }
         let refused = task.namespaces.refused_attributes.get(&place).map(String::as_str);

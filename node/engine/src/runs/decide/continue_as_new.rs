@@ -7,7 +7,7 @@ use std::time::Duration;
 use everlog_proto::api::{
     command::v1::{Command, ContinueAsNewWorkflowExecutionCommandAttributes},
     common::v1::{Memo, Payloads, SearchAttributes, WorkflowType},
-    enums::v1::{ContinueAsNewInitiator, TaskQueueKind, WorkflowTaskFailedCause as Cause},
+    enums::v1::{ContinueAsNewInitiator, EventType, TaskQueueKind, WorkflowTaskFailedCause as Cause},
     failure::v1::Failure,
     history::v1::{
         WorkflowExecutionContinuedAsNewEventAttributes, WorkflowExecutionStartedEventAttributes,
@@ -21,13 +21,15 @@ use prost::Message;
 use crate::{
     base::{
         codec::Proto,
+        event::event_type,
         time::{self, duration, proto_duration, set_duration},
     },
     runs::{
-        decide::{BadCommand, attributes, claim, command, retry, start, terminate, time_skipping},
+        decide::{BadCommand, attributes, claim, command, retry, signal, start, terminate, time_skipping},
         execution::{CronRun, Execution},
         fact::Record,
         turn::Turn,
+        volatile::QueryState,
     },
     schedule::cron,
 };
@@ -88,16 +90,32 @@ pub fn by_command(
     }
     let mut started = inherited(turn, started);
     put_versions(turn, a, has_queue, &mut started);
+    let unseen = turn.execution.tasks.buffered.clone();
     turn.full_event(
         turn.now(),
         Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
     );
-    begin(turn, new_run_id, started, backoff, |next| keep_cron_run(next, cron_run));
+    begin(turn, new_run_id, started, backoff, |next| {
+        keep_cron_run(next, cron_run);
+        unseen.iter().for_each(|event| signal::take_over(next, event));
+    });
     claim::hand_on(turn);
     terminate::closed(turn);
     Ok(())
+}
+
+/// Whether the successor takes the events that the worker has not seen, so that the task need not fail for them. It
+/// takes signals, if it is of the same type and so has their handlers.
+pub fn takes_unseen(turn: &Turn<'_>, a: &ContinueAsNewWorkflowExecutionCommandAttributes) -> bool {
+    let old = &turn.execution;
+    let asked = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
+    let mut unseen = old.tasks.buffered.iter().take(turn.unseen);
+    (asked.is_empty() || asked == old.workflow_type())
+        && unseen.all(|event| event_type(event) == EventType::WorkflowExecutionSignaled)
+        // A query that waits here has to see the signals that were acknowledged before it.
+        && turn.volatile.queries.values().all(|query| query.state != QueryState::Buffered)
 }
 
 /// The successor stays on the version of this run if that has the successor's queue.

@@ -2,7 +2,7 @@
 
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
-    history::v1::{WorkflowExecutionSignaledEventAttributes, history_event::Attributes},
+    history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes, history_event::Attributes},
     workflowservice::v1::SignalWorkflowExecutionRequest,
 };
 
@@ -83,4 +83,13 @@ pub fn add(turn: &mut Turn<'_>, request: &SignalWorkflowExecutionRequest, sender
             ..Default::default()
         });
     turn.full_event(turn.now(), attributes, None, request.links.clone());
+}
+
+/// A signal that the run before this one has acknowledged and never shown to its worker. Other events stay behind.
+pub fn take_over(turn: &mut Turn<'_>, event: &HistoryEvent) {
+    let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) = &event.attributes else { return };
+    if !a.request_id.is_empty() {
+        turn.record(Record::SignalRequest(a.request_id.clone()));
+    }
+    turn.adopt(event.clone());
 }

@@ -51,7 +51,19 @@ fn commands_with_a_date_that_never_comes_are_refused() {
         take   job
         finish job child=c,cron:0_0_30_2_*
         ",
-        expect![[""]],
+        expect![[r#"
+            ! InvalidArgument: BadContinueAsNewAttributes: invalid CronSchedule on ContinueAsNewWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowType=Type TaskQueue=name:"q" kind:TASK_QUEUE_KIND_NORMAL
+            ! InvalidArgument: BadStartChildExecutionAttributes: invalid CronSchedule on StartChildWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowId=c WorkflowType=Child Namespace=ns
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskFailed BadContinueAsNewAttributes "BadContinueAsNewAttributes: invalid CronSchedule on ContinueAsNewWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowType=Type TaskQueue=name:\"q\" kind:TASK_QUEUE_KIND_NORMAL"
+            5 WorkflowExecutionSignaled signal
+            6 WorkflowTaskScheduled on q
+            7 WorkflowTaskStarted
+            8 WorkflowTaskFailed BadStartChildExecutionAttributes "BadStartChildExecutionAttributes: invalid CronSchedule on StartChildWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowId=c WorkflowType=Child Namespace=ns"
+            todo: workflow task on q attempt 2
+        "#]],
     );
 }
 
@@ -67,7 +79,24 @@ fn signal_with_start_waits_for_the_pause_between_runs() {
         start  job cron=@every_60s
         signal-with-start job request=two
         ",
-        expect![[""]],
+        expect![[r#"
+            ! signal-with-start order request=one: not started anew
+            ! signal-with-start job request=two: not started anew
+            -- job
+            1 WorkflowExecutionStarted
+            2 WorkflowExecutionSignaled signal
+            todo: wake in 60s
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionContinuedAsNew
+            -- order
+            1 WorkflowExecutionStarted continued
+            2 WorkflowExecutionSignaled signal
+            todo: wake in 20s
+        "#]],
     );
 }
 
@@ -83,6 +112,70 @@ fn a_signal_of_a_reset_comes_once_behind_those_that_are_applied_again() {
         reset  order 4 signal=with
         reset  order 4 signal=with
         ",
-        expect![[""]],
+        expect![[r#"
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionSignaled before
+            6 WorkflowTaskScheduled on q
+            7 WorkflowExecutionTerminated "again"
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskFailed ResetWorkflow "again"
+            5 WorkflowExecutionSignaled before
+            6 WorkflowExecutionSignaled with
+            7 WorkflowTaskScheduled on q
+            todo: workflow task on q
+        "#]],
     );
+}
+
+#[test]
+fn unseen_signals_go_to_the_next_run_in_order_and_once() {
+    check(
+        "
+        start  order
+        take   order
+        wait   1s
+        signal order one request=1
+        signal order two request=2
+        finish order again
+        new-leader
+        signal order one request=1
+        signal order three request=3
+        ",
+        expect![[r#"
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionContinuedAsNew
+            -- order
+            1 WorkflowExecutionStarted continued
+            2 WorkflowExecutionSignaled one
+            3 WorkflowExecutionSignaled two
+            4 WorkflowTaskScheduled on q
+            5 WorkflowExecutionSignaled three
+            todo: workflow task on q
+        "#]],
+    );
+}
+
+#[test]
+fn continue_as_new_fails_over_what_the_next_run_cannot_take() {
+    for (between, command) in
+        [("cancel order", "again"), ("query order", "again"), ("wait 1s", "again=type:Other")]
+    {
+        let mut story = Story::new(Limits::default());
+        let finish = format!("finish order {command}");
+        ["start order", "take order", "signal order", between, &finish]
+            .iter()
+            .for_each(|line| story.tell(line));
+        assert!(story.end().contains("! InvalidArgument: UnhandledCommand"), "{between}, {command}");
+    }
 }
