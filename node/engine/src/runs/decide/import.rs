@@ -252,6 +252,10 @@ fn settle_closed(turn: &mut Turn<'_>) {
     for initiated_event_id in turn.execution.children.keys().copied().collect::<Vec<_>>() {
         turn.record(Record::ChildTold { initiated_event_id });
     }
+    let externals = turn.execution.externals.clone();
+    for &initiated_event_id in externals.signals.keys().chain(externals.cancels.keys()) {
+        turn.record(Record::ExternalTold { initiated_event_id });
+    }
     terminate::closed(turn);
 }
 
@@ -263,6 +267,11 @@ fn go_on(turn: &mut Turn<'_>, task: Task, import: &Import) -> Result<(), Reject>
     let nexus = &turn.execution.nexus;
     if !nexus.operations.is_empty() || nexus.callbacks.iter().any(|it| it.settled.is_none()) {
         return not_now("it has a Nexus operation or a callback, which only its source can complete");
+    }
+    // A child that is not here yet has not been deleted.
+    let children = turn.execution.children.clone();
+    for (&initiated_event_id, _) in children.iter().filter(|(_, child)| child.may_have_closed) {
+        turn.record(Record::ChildAsked { initiated_event_id });
     }
     for info in &import.activities {
         restore_activity(turn, info).map_err(|why| invalid(format!("an activity: {why}")))?;
