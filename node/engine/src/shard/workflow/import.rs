@@ -12,6 +12,7 @@ use crate::{
             import::{self, Import},
             reset,
         },
+        evolve::evolve,
         fact::{Fact, Record},
         reply::Reply,
         turn::Turn,
@@ -42,8 +43,23 @@ impl Batch<RunChanges> {
         if let Some(current) = current.as_ref().filter(|current| current.is_running() && run.is_running()) {
             return Err(Reject::AlreadyExists(format!("the run {} has this workflow id", current.run_id())));
         }
+        // The source goes on without workers: after a time-out it has retries and cron runs of its own.
+        let chain = &run.start.first_execution_run_id;
+        let of_chain =
+            current.as_ref().filter(|it| !chain.is_empty() && it.start.first_execution_run_id == *chain);
+        let is_chain_here = of_chain.is_some();
+        let has_ended_here = run.resets.copied.is_empty()
+            && of_chain
+                .is_some_and(|it| !it.is_running() && it.new_run_id.is_empty() && !it.is_ended_by_reset());
+        if has_ended_here && run.is_running() {
+            return Err(Reject::AlreadyExists(
+                "the workflow has ended here, and goes on at its source".into(),
+            ));
+        }
         let is_superseded = !run.is_running()
-            && current.is_some_and(|current| current.is_running() || current.start_time > run.start_time);
+            && (has_ended_here
+                || current
+                    .is_some_and(|current| current.is_running() || current.start_time > run.start_time));
         // Children talk to the run that started them, which has to know the one that a reset has made of it.
         for (initiated_event_id, _) in run.children.iter().filter(|_| run.is_running()) {
             let starter = run.writer_of(*initiated_event_id);
@@ -60,6 +76,12 @@ impl Batch<RunChanges> {
                 reset::note(&mut noted, &import.run_id, &import.run_id);
                 self.take(workflow, noted, false);
             }
+        }
+        if is_superseded && is_chain_here {
+            // The parent hears of the end of the run that is here.
+            let told = Fact::Record(Record::ParentTold);
+            evolve(&mut new.execution, &told);
+            new.facts.push(told);
         }
         if is_superseded {
             new.facts.push(Fact::Record(Record::Superseded));

@@ -120,6 +120,16 @@ fn nothing_is_lost_in_silence() {
 }
 
 #[test]
+fn a_retry_of_the_source_does_not_run_a_workflow_again() {
+    let (mut source, mut target) = (story("start w retry=1s,3 run-timeout=100s"), story(""));
+    assert_eq!(import(&mut target, export(&source).remove(0)), Ok(true));
+    tell(&mut target, "take w; finish w complete");
+    tell(&mut source, "wait 105s");
+    let refusal = format!("{:?}", import(&mut target, export(&source).remove(1)));
+    assert!(refusal.contains("has ended here"), "{refusal}");
+}
+
+#[test]
 fn a_hostile_history_is_refused_or_harmless() {
     let source = story(
         "start w retry=1s,2 run-timeout=100s; take w; finish w activity=a activity=b timer=t,60s child=c;
