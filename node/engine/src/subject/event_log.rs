@@ -135,6 +135,8 @@ impl Order {
                         // One number stands for all that is not logged from now on: every cursor has missed it.
                         head.next += 1;
                         head.first = head.next;
+                        // A clock that was ahead would keep later events from expiring.
+                        head.latest = Time::default();
                     }
                     head.retention = *retention;
                     rows.put(head_key(*block, namespace_id), head.encode());

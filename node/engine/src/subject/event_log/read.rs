@@ -20,6 +20,8 @@ pub const PAGE_EVENTS_MAX: usize = 2_048;
 const PAGE_BYTES_MAX: usize = 2 << 20;
 /// What a shard reads at once, whether or not the filter lets it pass.
 const READ_BYTES_MAX: usize = 4 << 20;
+/// A larger row is not held while it waits for its turn: a shard has one waiting for each block.
+const HELD_ROW_BYTES_MAX: usize = 64 << 10;
 /// What one order deletes.
 const EXPIRED_ROWS_MAX: usize = 4_096;
 
@@ -89,7 +91,12 @@ impl Query {
             }
             page.from.insert(block, position);
             ends.insert(block, head.next);
-            sources.push((block, records(tables, block, &self.namespace_id, position..head.next).peekable()));
+            let waiting = records(tables, block, &self.namespace_id, position..head.next).map(|row| {
+                row.map(|(last, record)| {
+                    (last, record.at, (codec::size(&record) <= HELD_ROW_BYTES_MAX).then_some(record))
+                })
+            });
+            sources.push((block, waiting.peekable()));
         }
         page.to = page.from.clone();
         let (mut read_bytes, mut found_bytes) = (0, 0);
@@ -98,7 +105,7 @@ impl Query {
         };
         while read_bytes < READ_BYTES_MAX && !is_full(&page, found_bytes) {
             let times = sources.iter_mut().enumerate().filter_map(|(index, (_, records))| {
-                Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |(_, record)| record.at), index))
+                Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |(_, at, _)| *at), index))
             });
             let Some((_, oldest)) = times.min() else {
                 // Rows that the heads counted have expired since.
@@ -109,13 +116,21 @@ impl Query {
                 };
             };
             let (block, records) = &mut sources[oldest];
-            let Some((last, record)) = records.next().transpose().map_err(unreadable)? else { continue };
+            let Some((last, _, held)) = records.next().transpose().map_err(unreadable)? else { continue };
+            let record = match held {
+                Some(record) => record,
+                None => {
+                    let bytes = tables.get(&record_key(*block, &self.namespace_id, last));
+                    Record::decode(&bytes.ok_or_else(|| self.missed())?).map_err(unreadable)?
+                }
+            };
             read_bytes += codec::size(&record);
             let (first, position) = (last + 1 - record.events.len() as u64, page.to[&*block]);
             if first > position {
                 return Err(self.missed());
             }
-            let passes = filter.matches(&record.run);
+            // An empty filter of a list would leave out the runs with a namespace division.
+            let passes = self.filter.is_empty() || filter.matches(&record.run);
             for (number, event) in (first..).zip(record.events).skip((position - first) as usize) {
                 if is_full(&page, found_bytes) {
                     break;

@@ -178,6 +178,19 @@ fn only_a_cursor_that_has_missed_an_event_is_too_old() {
 }
 
 #[test]
+fn large_events_and_runs_with_a_division_are_read_too() {
+    let mut replica = Replica::new();
+    let division = encode_ordered(&payload::attribute("Keyword", payload::quoted("other")));
+    let search_attributes = [("TemporalNamespaceDivision".to_owned(), division.into())].into_iter().collect();
+    let run = Row { search_attributes, ..Row::default() };
+    let events = vec![Logged::History { event_type: 1, bytes: vec![7; 100_000].into() }; 2];
+    let mut head = Head::load(&replica.tables, 0, "ns").unwrap();
+    head.append(&mut replica.tables, 0, Record { at: Time(1), run, events: events.clone() });
+    let found = replica.page(Start::Earliest, "", 100).unwrap().events;
+    assert_eq!(found.into_iter().map(|found| found.event).collect::<Vec<_>>(), events);
+}
+
+#[test]
 fn a_log_that_was_off_says_so() {
     let mut replica = Replica::new();
     replica.apply(1);
