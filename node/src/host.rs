@@ -36,7 +36,7 @@ mod connections;
 pub mod data_key;
 pub mod disk_space;
 mod edge;
-mod files;
+pub(crate) mod files;
 mod neighbours;
 mod port;
 mod web;

@@ -13,7 +13,7 @@ use crate::base::{config::Config, metrics::Metrics};
 const FILES_MAX: u64 = 65_536;
 /// Below this an operator should know how soon callers will be refused.
 const FILES_WANTED: u64 = 10_000;
-/// The part that is no port's: segments of the log, tables, snapshots, connections to other nodes.
+/// The part that is no port's: segments of the log, tables, snapshots, connections to other nodes and servers.
 const RESERVED_PART: u64 = 4;
 const RESERVED_MAX: u64 = 4_096;
 
@@ -75,6 +75,11 @@ pub(super) fn raise_limit() -> u64 {
         );
     }
     files
+}
+
+/// How many requests to other servers may be under way. Each has a connection; together they get a quarter of the reserve.
+pub(crate) fn outgoing_max() -> usize {
+    ((limit() / RESERVED_PART).min(RESERVED_MAX) / 4).max(1) as usize
 }
 
 fn limit() -> u64 {

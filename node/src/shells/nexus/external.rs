@@ -4,6 +4,7 @@
 //! bytes of its answer.
 
 use std::{
+    net::ToSocketAddrs as _,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -29,8 +30,12 @@ use everlog_proto::{
     prost::Message as _,
 };
 use http::{HeaderMap, StatusCode};
-use reqwest::{Client, Url, redirect::Policy};
+use reqwest::{Client, Url, dns, redirect::Policy};
 use serde::Deserialize;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
 
 use super::call::{USER_AGENT, call_error, failed, is_retryable, kept};
 use crate::{
@@ -39,17 +44,46 @@ use crate::{
         nexus::{self, content, failure, header},
     },
     base::tls,
+    host::files,
 };
 
 /// The answer to a callback says no more than why it is refused.
 const CALLBACK_ANSWER_BYTES_MAX: usize = 64 << 10;
-/// Connections that are kept for one host while nothing is asked of it.
+/// Of that reason. The state of a run keeps one for each of its callbacks.
+const REASON_CHARS_MAX: usize = 500;
+/// Connections that are kept for the host of an endpoint while nothing is asked of it.
 const IDLE_CONNECTIONS_MAX: usize = 8;
+/// Each look-up of a name holds one of the threads that also read the tables.
+static LOOK_UPS: Semaphore = Semaphore::const_new(64);
 
 pub struct External {
     dynamic: Arc<DynamicConfig>,
-    /// Without TLS and with it. Each is made when it is first needed: a machine may have no certificates.
-    clients: [OnceLock<Client>; 2],
+    /// By receiver, without TLS and with it. Each is made when it is first needed: a machine may have no certificates.
+    clients: [[OnceLock<Client>; 2]; 2],
+    /// Connections must not take the files that the log needs.
+    room: Semaphore,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Receiver {
+    Endpoint,
+    /// A pattern allows any number of hosts, so no connection is kept for them.
+    Callback,
+}
+
+struct Resolver;
+
+impl dns::Resolve for Resolver {
+    fn resolve(&self, name: dns::Name) -> dns::Resolving {
+        Box::pin(async move {
+            let turn = LOOK_UPS.acquire().await?;
+            let found = tokio::task::spawn_blocking(move || {
+                let _turn = turn;
+                (name.as_str(), 0).to_socket_addrs()
+            });
+            Ok(Box::new(found.await??) as dns::Addrs)
+        })
+    }
 }
 
 struct Answer {
@@ -76,7 +110,7 @@ fn lasting(message: impl Into<String>) -> Fault {
 
 impl External {
     pub fn new(dynamic: Arc<DynamicConfig>) -> External {
-        External { dynamic, clients: Default::default() }
+        External { dynamic, clients: Default::default(), room: Semaphore::new(files::outgoing_max()) }
     }
 
     /// Starts or cancels an operation at the endpoint with this URL.
@@ -91,7 +125,7 @@ impl External {
     ) -> Outcome {
         let called = async {
             let (url, headers, body) = self.request(url, message, request)?;
-            let answer = self.send(url, headers, body, within, bytes_max).await?;
+            let answer = self.send(Receiver::Endpoint, url, headers, body, within, bytes_max).await?;
             match (what, answer.status.as_u16()) {
                 (CallOf::Cancel { .. }, 202) => Ok(Outcome::Taken),
                 (CallOf::Start { .. }, 200 | 201 | nexus::UNSUCCESSFUL) => answer.started(bytes_max),
@@ -160,23 +194,26 @@ impl External {
             let url = addresses::check(&self.dynamic.api(namespace).callback_addresses, &posted.url)
                 .map_err(lasting)?;
             let (headers, body) = completion(namespace, posted)?;
-            let answer = self.send(url, headers, body, REQUEST_TIMEOUT, CALLBACK_ANSWER_BYTES_MAX).await?;
+            let answer = self
+                .send(Receiver::Callback, url, headers, body, REQUEST_TIMEOUT, CALLBACK_ANSWER_BYTES_MAX)
+                .await?;
             if answer.status.is_success() {
                 return Ok::<_, Fault>(Outcome::Taken);
             }
             let (kind, failure, retryable) = answer.handler_error()?;
-            Ok(failed(refusal(&kind, &failure.message, retryable), retryable))
+            Ok(failed(refusal(&shortened(&kind), &shortened(&failure.message), retryable), retryable))
         };
         sent.await.unwrap_or_else(|Fault { message, retryable }| {
             let info =
                 ApplicationFailureInfo { non_retryable: !retryable, ..ApplicationFailureInfo::default() };
             let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
-            failed(Failure { message, failure_info, ..Failure::default() }, retryable)
+            failed(Failure { message: shortened(&message), failure_info, ..Failure::default() }, retryable)
         })
     }
 
     async fn send(
         &self,
+        receiver: Receiver,
         url: Url,
         headers: HeaderMap,
         body: Vec<u8>,
@@ -186,7 +223,11 @@ impl External {
         // A URL may have secrets in it, and readers of the namespace see the failure.
         let fault =
             |error: reqwest::Error| passing(format!("{:#}", anyhow::Error::from(error.without_url())));
-        let client = self.client(url.scheme() == "https").map_err(fault)?;
+        let client = self.client(receiver, url.scheme() == "https").map_err(fault)?;
+        let until = Instant::now() + within;
+        let room = timeout(within / 4, self.room.acquire()).await;
+        let _room = room.map_err(|_| passing("too many requests to other servers are under way"))?;
+        let within = until - Instant::now();
         let mut response =
             client.post(url).headers(headers).body(body).timeout(within).send().await.map_err(fault)?;
         let headers = std::mem::take(response.headers_mut());
@@ -200,17 +241,25 @@ impl External {
         Ok(answer)
     }
 
-    fn client(&self, has_tls: bool) -> reqwest::Result<&Client> {
-        let place = &self.clients[usize::from(has_tls)];
+    fn client(&self, receiver: Receiver, has_tls: bool) -> reqwest::Result<&Client> {
+        let place = &self.clients[receiver as usize][usize::from(has_tls)];
         if let Some(client) = place.get() {
             return Ok(client);
         }
         tls::prepare();
         let builder = Client::builder().user_agent(USER_AGENT).redirect(Policy::none());
-        let builder = builder.pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
+        let idle_max = if receiver == Receiver::Endpoint { IDLE_CONNECTIONS_MAX } else { 0 };
+        let builder = builder
+            .pool_max_idle_per_host(idle_max)
+            .connect_timeout(REQUEST_TIMEOUT)
+            .dns_resolver(Arc::new(Resolver));
         let client = if has_tls { builder } else { builder.no_proxy().tls_certs_only([]) }.build()?;
         Ok(place.get_or_init(|| client))
     }
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(REASON_CHARS_MAX).collect()
 }
 
 /// The headers that a user has given, without those that the transport and the content decide.
@@ -354,8 +403,15 @@ mod tests {
         tokio::spawn(async { axum::serve(listener, routes).await });
         let external = External::new(Arc::default());
         let ask = |path: &str, millis| {
-            let url = format!("http://{address}/{path}").parse().unwrap();
-            external.send(url, HeaderMap::new(), Vec::new(), Duration::from_millis(millis), 10_000)
+            let url = format!("http://localhost:{}/{path}", address.port()).parse().unwrap();
+            external.send(
+                Receiver::Callback,
+                url,
+                HeaderMap::new(),
+                Vec::new(),
+                Duration::from_millis(millis),
+                10_000,
+            )
         };
         assert!(
             ask("moved", 60_000).await.is_ok_and(|answer| answer.status == StatusCode::TEMPORARY_REDIRECT)
@@ -364,5 +420,11 @@ mod tests {
             ask("endless", 60_000).await.is_ok_and(|answer| answer.is_cut && answer.body.len() <= 10_000)
         );
         assert!(ask("silent", 50).await.is_err_and(|fault| fault.retryable));
+        let _all = external.room.acquire_many(files::outgoing_max() as u32).await;
+        assert!(
+            ask("moved", 50)
+                .await
+                .is_err_and(|fault| fault.retryable && fault.message.starts_with("too many"))
+        );
     }
 }
