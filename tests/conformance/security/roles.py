@@ -212,6 +212,11 @@ def forged_callback_token(site):
         start = {"workflow_id": f"backs-{number}", "workflow_type": {"name": "T"}, "task_queue": {"name": "backs"}}
         start["completion_callbacks"] = [{"nexus": {"url": "temporal://system", "header": {name: token}}}]
         equal(who.code("StartWorkflowExecution", namespace="other", request_id="r", **start), code, number)
+    # Nor does a handler attach it for a caller from elsewhere.
+    path = "/namespaces/other/task-queues/handler/nexus-services/s/o?callback=temporal://system"
+    for token, status in ((forged, 400), (signed, 520)):
+        headers = {f"nexus-callback-{name}": token, "request-timeout": "1ms"}
+        equal(handler.https(site.nodes[0].http, "POST", path, headers)[0], status)
 
 
 @case

@@ -12,7 +12,7 @@ use everlog_engine::{
     cluster::EndpointTarget,
     runs::nexus::{
         Outcome,
-        callback::{self, Completion, End, OPERATION_TOKEN_HEADER, OperationRef, TOKEN_HEADER},
+        callback::{self, Completion, End, OPERATION_TOKEN_HEADER, OperationRef, SYSTEM_URL, TOKEN_HEADER},
         links, null,
     },
 };
@@ -289,11 +289,20 @@ impl Asked<'_> {
             let inner = name.as_str().strip_prefix(nexus::CALLBACK_PREFIX)?;
             Some((inner.to_owned(), header(headers, name.as_str()).to_owned()))
         });
+        let callback = self.parameter("callback");
+        // The handler would attach it with its own roles, which may reach further than the caller's.
+        let token = header(headers, &format!("{}{TOKEN_HEADER}", nexus::CALLBACK_PREFIX));
+        if callback == SYSTEM_URL
+            && OperationRef::decode(token).is_some()
+            && !self.shared.signer().has_signed(token)
+        {
+            return Err(bad("invalid callback token"));
+        }
         Ok(request::Variant::StartOperation(StartOperationRequest {
             service: service.to_owned(),
             operation: operation.to_owned(),
             request_id: header(headers, nexus::REQUEST_ID).to_owned(),
-            callback: self.parameter("callback"),
+            callback,
             payload: Some(self.payload(body, "input", bytes_max)?),
             callback_header: for_callback.collect(),
             links: self.links()?,

@@ -31,11 +31,14 @@ pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: boo
 }
 
 /// A callback completes an operation, and whoever reads that operation can write its token. So a token that the cluster
-/// has not signed for a handler needs `write` in the operation's namespace.
+/// has not signed for a handler needs `write` in the operation's namespace. Other servers judge their own tokens.
 fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
     let (caller, shared) = (&scope.call.caller, &scope.call.shared);
     for callback in callbacks {
         let Some(callback::Variant::Nexus(nexus)) = &callback.variant else { continue };
+        if nexus.url != SYSTEM_URL {
+            continue;
+        }
         let tokens = nexus.header.iter().filter(|(name, _)| name.eq_ignore_ascii_case(TOKEN_HEADER));
         let unsigned = tokens.filter(|(_, token)| !shared.signer().has_signed(token));
         for operation in unsigned.filter_map(|(_, token)| OperationRef::decode(token)) {
