@@ -113,7 +113,7 @@ pub enum NodeMessage {
     /// A change of the cluster's state, for the leader of shard 0.
     Cluster(cluster::Request, Option<Box<Attempt>>),
     /// For a workflow of a shard that the other node leads.
-    Message(Message),
+    Message(Message, Option<Box<Attempt>>),
     /// What the other node has heard of workers.
     Workers(WorkersAsked),
     /// For a deployment of a shard that the other node leads.

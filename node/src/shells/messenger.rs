@@ -29,6 +29,7 @@ use everlog_proto::api::enums::v1::{
 use tokio::sync::Semaphore;
 
 use crate::api::{SystemEndpoint, checks::dynamic_config::DynamicConfig};
+use crate::base::audit;
 use crate::shells::{
     messages::{self, NodeMessage, NodeReply, misfit},
     nexus::{self, external::External},
@@ -158,7 +159,7 @@ impl Messenger {
 
 async fn ask(router: &Router, message: &Message) -> Result<Outcome, Reject> {
     let shard = router.shard_of(&message.to.namespace_id, &message.to.workflow_id);
-    match messages::send(router, shard, NodeMessage::Message(message.clone())).await? {
+    match messages::send(router, shard, NodeMessage::Message(message.clone(), audit::attempt())).await? {
         NodeReply::Message(outcome) => Ok(outcome),
         _ => Err(misfit()),
     }

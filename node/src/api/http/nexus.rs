@@ -8,7 +8,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use axum::body::Body;
 use bytes::Bytes;
 use everlog_engine::{
-    base::{access::Role, codec::Proto, go_duration, time::Time},
+    base::{access::Role, audit::Attempt, codec::Proto, go_duration, time::Time},
     cluster::EndpointTarget,
     runs::nexus::{
         Outcome,
@@ -43,7 +43,7 @@ use crate::{
         route::Failure,
         status,
     },
-    base::tls::Remote,
+    base::{audit::on_behalf, tls::Remote},
 };
 
 const NEED: Need = Need::Role(Role::Write);
@@ -137,6 +137,8 @@ impl From<Status> for Refusal {
 }
 
 type Served = Result<Response<Body>, Refusal>;
+/// A namespace that the caller may write to, and how a change there is recorded.
+type Admitted = Result<(Arc<Namespace>, Option<Box<Attempt>>), Refusal>;
 
 pub(super) async fn serve(shared: &Shared, route: Route, request: Request<Body>) -> Response<Body> {
     let (head, body) = request.into_parts();
@@ -147,7 +149,7 @@ pub(super) async fn serve(shared: &Shared, route: Route, request: Request<Body>)
         match &route {
             Route::Endpoint { id, rest } => asked.at_endpoint(id, rest, body).await,
             Route::Queue { namespace, queue, rest } => {
-                asked.dispatch(&*asked.admit(namespace).await?, queue, "", rest, body).await
+                asked.dispatch(&asked.admit(namespace).await?.0, queue, "", rest, body).await
             }
             Route::Completion { namespace } => asked.complete(namespace.as_deref(), body).await,
         }
@@ -166,9 +168,9 @@ struct Asked<'a> {
 
 impl Asked<'_> {
     /// Lets the caller into a namespace.
-    async fn admit(&self, name: &str) -> Result<Arc<Namespace>, Refusal> {
+    async fn admit(&self, name: &str) -> Admitted {
         let shared = self.shared;
-        self.caller.check(shared, NEED, Some(name))?;
+        let attempt = self.caller.check(shared, NEED, Some(name))?;
         let namespace = shared.namespace(name).await.map_err(|status| match status.code() {
             Code::NotFound => refusal("NOT_FOUND", format!("namespace not found: {name:?}")),
             _ => status.into(),
@@ -185,11 +187,11 @@ impl Asked<'_> {
         if headers.sum::<usize>() + self.head.uri.query().map_or(0, str::len) > HEAD_BYTES_MAX {
             return Err(bad("headers exceed size limit"));
         }
-        Ok(namespace)
+        Ok((namespace, attempt))
     }
 
     /// The same by its id. `missing` is for those who may know that there is none.
-    async fn admit_by_id(&self, id: &str, missing: Refusal) -> Result<Arc<Namespace>, Refusal> {
+    async fn admit_by_id(&self, id: &str, missing: Refusal) -> Admitted {
         match self.shared.namespace_by_id(id).await {
             Ok(namespace) => self.admit(&namespace.name).await,
             Err(status) if status.code() == Code::NotFound => Err(self.nowhere(missing)),
@@ -215,7 +217,7 @@ impl Asked<'_> {
         let EndpointTarget::Worker { namespace_id, queue } = &endpoint.spec.target else {
             return Err(self.nowhere(invalid));
         };
-        let namespace = self.admit_by_id(namespace_id, invalid).await?;
+        let (namespace, _) = self.admit_by_id(namespace_id, invalid).await?;
         self.dispatch(&namespace, queue, &endpoint.spec.name, rest, body).await
     }
 
@@ -314,7 +316,7 @@ impl Asked<'_> {
         let invalid = || bad("invalid callback token");
         let token =
             Some(header(headers, TOKEN_HEADER)).filter(|token| self.shared.signer().has_signed(token));
-        let (namespace, operation) = match (named, token.and_then(OperationRef::decode)) {
+        let ((namespace, attempt), operation) = match (named, token.and_then(OperationRef::decode)) {
             (Some(name), operation) => (self.admit(name).await?, operation),
             (None, None) => return Err(self.nowhere(invalid())),
             (None, Some(it)) => (self.admit_by_id(&it.run.workflow.namespace_id, invalid()).await?, Some(it)),
@@ -338,7 +340,7 @@ impl Asked<'_> {
             links: self.links()?.iter().filter_map(links::from_nexus).map(Proto).collect(),
             end,
         };
-        match self.shared.backend.complete_nexus_operation(completion).await {
+        match on_behalf(attempt, self.shared.backend.complete_nexus_operation(completion)).await {
             Ok(Outcome::Error { failure, .. }) => {
                 let (kind, why) = callback::refusal_parts(&failure);
                 Err(refusal(nexus::kind_of(nexus::status_of(kind)).unwrap_or_default(), why))

@@ -179,10 +179,12 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                 Ok(()) => NodeReply::Done,
                 Err(reject) => NodeReply::Reject(reject),
             },
-            NodeMessage::Message(message) => match messenger::hear(router, message).await {
-                Ok(outcome) => NodeReply::Message(outcome),
-                Err(reject) => NodeReply::Reject(reject),
-            },
+            NodeMessage::Message(message, attempt) => {
+                match on_behalf(attempt, messenger::hear(router, message)).await {
+                    Ok(outcome) => NodeReply::Message(outcome),
+                    Err(reject) => NodeReply::Reject(reject),
+                }
+            }
             NodeMessage::Deployment { key, request, attempt } => {
                 match on_behalf(attempt, deployments::tell_here(router, key, request)).await {
                     Ok(()) => NodeReply::Done,
