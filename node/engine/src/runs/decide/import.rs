@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use everlog_proto::api::{
-    common::v1::{RetryPolicy, SearchAttributes},
+    common::v1::{Priority, RetryPolicy, SearchAttributes},
     enums::v1::{EventType, PendingActivityState, WorkflowTaskFailedCause},
     history::v1::{HistoryEvent, history_event::Attributes},
     taskqueue::v1::TaskQueue,
@@ -159,6 +159,13 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
     let is_owed = |id| execution.tasks.owed.as_ref().is_some_and(|task| task.scheduled_event_id == id);
     let step = |fits, next| need(fits, "it does not fit the workflow task before it").map(|()| next);
     use Attributes as A;
+    check_priority(match &event.attributes {
+        Some(A::WorkflowExecutionStartedEventAttributes(a)) => a.priority.as_ref(),
+        Some(A::WorkflowExecutionOptionsUpdatedEventAttributes(a)) => a.priority.as_ref(),
+        Some(A::ActivityTaskScheduledEventAttributes(a)) => a.priority.as_ref(),
+        Some(A::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => a.priority.as_ref(),
+        _ => None,
+    })?;
     match &event.attributes {
         Some(A::WorkflowExecutionStartedEventAttributes(a)) => {
             check_id("workflow type", a.workflow_type.as_ref().map_or("", |it| &it.name), limits)?;
@@ -302,6 +309,7 @@ fn restore_activity(turn: &mut Turn<'_>, info: &PendingActivityInfo) -> Result<(
         let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
         check_id("task queue", queue, turn.stamp.limits)?;
         options.retry_policy.as_ref().map_or(Ok(()), retry::validate)?;
+        check_priority(options.priority.as_ref())?;
         if Some(options) != super::activity::pending_info(&activity, now).activity_options.as_ref() {
             turn.record(Record::ActivityOptions { scheduled_event_id, options: Proto(options.clone()) });
         }
@@ -375,6 +383,11 @@ pub fn namespace_of(event: &mut HistoryEvent) -> Option<(&mut String, &mut Strin
 fn check_id(name: &str, id: &str, limits: &Limits) -> Result<(), String> {
     let fits = (1..=limits.id_bytes_max).contains(&id.len());
     fits.then_some(()).ok_or_else(|| format!("its {name} is empty or too long"))
+}
+
+/// Queues keep its fairness key with each task.
+fn check_priority(priority: Option<&Priority>) -> Result<(), String> {
+    super::activity::priority_fault(priority).map_or(Ok(()), |fault| Err(fault.to_owned()))
 }
 
 fn need(holds: bool, otherwise: &str) -> Result<(), String> {
