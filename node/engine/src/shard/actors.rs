@@ -38,6 +38,8 @@ pub const WAKES_PER_TURN_MAX: usize = 512;
 pub(super) const WOKEN_MAX: usize = 12;
 /// As many more are woken after this time, however long the log takes.
 pub(super) const WOKEN_PATIENCE: Duration = Duration::from_millis(50);
+/// An actor tells others what it owes, and looks at the time, when no request waits for it; or after this time.
+const BUSY_MAX: Duration = Duration::from_millis(20);
 /// Rows that fall due within one such span are read slot by slot, since those of a slot share their blocks.
 const SLOT_TURN: Duration = Duration::from_secs(10);
 /// Steps that the actors of a kind may take in one turn, where a decision is a search.
@@ -203,6 +205,8 @@ struct Active<A: Actor> {
     replies: Vec<Answer>,
     wake: Option<Time>,
     idle_since: Option<Time>,
+    /// Since when requests have kept it from reaching out.
+    busy_since: Option<Time>,
     /// Its time has come, and what follows from that is not committed yet.
     woken: bool,
 }
@@ -636,7 +640,8 @@ impl<A: Actor> Actors<A> {
                 }
             }
             let (waiting, replies) = (VecDeque::new(), Vec::new());
-            Active { actor, waiting, in_flight: false, replies, wake, idle_since: None, woken: false }
+            let (idle_since, busy_since) = (None, None);
+            Active { actor, waiting, in_flight: false, replies, wake, idle_since, busy_since, woken: false }
         })
     }
 
@@ -654,8 +659,17 @@ impl<A: Actor> Actors<A> {
         }
         if !active.waiting.is_empty() {
             self.ready.insert(key.clone());
+            // Under steady requests one waits at every commit.
+            if *active.busy_since.get_or_insert(now) + BUSY_MAX <= now {
+                active.busy_since = Some(now);
+                active.actor.reach_out(key, now, proposer);
+                if active.actor.wake_at(now).is_some_and(|at| at <= now) {
+                    active.waiting.push_back(Waiting::Wake);
+                }
+            }
             return;
         }
+        active.busy_since = None;
         self.woken -= usize::from(std::mem::take(&mut active.woken));
         active.actor.reach_out(key, now, proposer);
         let repeated = active.actor.outgoing().filter_map(|(_, outgoing)| outgoing.again_at()).min();

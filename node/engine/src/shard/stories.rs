@@ -85,6 +85,38 @@ fn large_signals_are_cut_into_entries_that_a_log_can_take() {
     assert!(sizes.len() >= SIGNALS * SIGNAL_BYTES / most, "{sizes:?}");
 }
 
+#[test]
+fn steady_requests_keep_back_neither_offers_nor_time_outs() {
+    let (mut shard, mut tables, mut now) =
+        (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let start = StartWorkflowExecutionRequest {
+        workflow_id: "order".into(),
+        workflow_type: Some(WorkflowType { name: "Type".into() }),
+        task_queue: Some(TaskQueue { name: "q".into(), ..Default::default() }),
+        workflow_run_timeout: Some(crate::base::time::proto_duration(Duration::from_secs(1))),
+        ..Default::default()
+    };
+    let key = WorkflowKey::new("n", "order");
+    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(now, Input::request(0, (key.clone(), Request::Start(Box::new(start)))), &tables);
+    let mut is_offered = false;
+    for call in 1..120 {
+        shard.end_turn(now, &tables);
+        let outputs: Vec<Output> = std::iter::from_fn(|| shard.poll()).collect();
+        // The next signal comes while the entry of the last one is on its way.
+        now = now + Duration::from_millis(10);
+        shard.handle(now, Input::request(call, (key.clone(), signal(1))), &tables);
+        for output in outputs {
+            is_offered |= matches!(output, Output::Offer(_));
+            if let Output::Propose { proposal, entry, .. } = output {
+                tables.apply(&entry).expect("a committed entry applies");
+                shard.handle(now, Input::Committed { proposal }, &tables);
+            }
+        }
+    }
+    assert_eq!((is_offered, tables.executions()[0].is_running()), (true, false));
+}
+
 /// The bytes of the entries that large requests become which wait while the first is on its way.
 fn entries_of_all(first: Input, large: impl IntoIterator<Item = Input>) -> Vec<usize> {
     let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
