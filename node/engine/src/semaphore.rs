@@ -37,6 +37,8 @@ pub const LIMIT_ATTRIBUTE: &str = "EverlogConcurrencyLimit";
 pub const QUEUE_LIMIT_KEY: &str = "everlog.concurrencyLimit";
 
 const OF_QUEUE: &str = "queue:";
+/// The name of a semaphore is part of the keys of rows. Longer names that begin alike share their slots.
+const NAME_CHARS_MAX: usize = 4096;
 
 /// A namespace and a name: `queue:`, `key:` or `type:`, and what users call it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -166,7 +168,7 @@ impl Claim {
             _ => limit.map(|_| format!("type:{workflow_type}"))?,
         };
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
-        let limit = limit.map_or(1, |limit| (limit as u32).clamp(1, SLOTS_MAX));
+        let limit = Some(limit.map_or(1, |limit| (limit as u32).clamp(1, SLOTS_MAX)));
         let semaphore = SemaphoreKey::new(&run.workflow.namespace_id, &name);
         let (priority, run) = (fairness::priority(priority_key), run.clone());
         let ticket = Ticket { semaphore, priority, since, run, holder: Holder::Workflow, number: 0, limit };

@@ -75,6 +75,15 @@ fn a_limit_without_a_key_counts_the_workflows_of_a_type() {
 }
 
 #[test]
+fn a_key_of_any_length_fits_into_rows() {
+    let (mut story, key) = (Story::new(Limits::default()), "k".repeat(70_000));
+    tell(&mut story, &format!("start a key={key}; wait 1s; start b key={key}; new-leader"));
+    assert_eq!(running(&story), "a");
+    let rows = story.tables.rows();
+    assert!(rows.keys().filter(|row| row[2] == Kind::Semaphore as u8).all(|row| row.len() < 1 << 16));
+}
+
+#[test]
 fn a_delayed_run_takes_no_slot_before_its_time() {
     let mut story = Story::new(Limits::default());
     tell(&mut story, "start a key=k delay=10s; start b key=k; wait 20s");
