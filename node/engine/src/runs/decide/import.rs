@@ -159,6 +159,21 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
     let is_owed = |id| execution.tasks.owed.as_ref().is_some_and(|task| task.scheduled_event_id == id);
     let step = |fits, next| need(fits, "it does not fit the workflow task before it").map(|()| next);
     use Attributes as A;
+    let namespace_id = match &event.attributes {
+        Some(A::WorkflowExecutionStartedEventAttributes(a)) if a.parent_workflow_execution.is_some() => {
+            a.parent_workflow_namespace_id.as_str()
+        }
+        Some(A::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => a.namespace_id.as_str(),
+        Some(A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a)) => a.namespace_id.as_str(),
+        Some(A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a)) => a.namespace_id.as_str(),
+        _ => "",
+    };
+    // Else the copy of a run would reach the parent and the children of its original.
+    need(
+        limits.cross_namespace_commands
+            || ["", &*execution.key().workflow.namespace_id].contains(&namespace_id),
+        "it names another namespace, and system.enableCrossNamespaceCommands is off",
+    )?;
     check_priority(match &event.attributes {
         Some(A::WorkflowExecutionStartedEventAttributes(a)) => a.priority.as_ref(),
         Some(A::WorkflowExecutionOptionsUpdatedEventAttributes(a)) => a.priority.as_ref(),

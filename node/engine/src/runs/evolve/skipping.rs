@@ -61,7 +61,7 @@ pub(super) fn transitioned(
     let skipping = &mut execution.skipping;
     if let Some(target) = &attributes.target_time {
         skipping.skipped += Time::from_proto(target).since(at);
-        skipping.skips += 1;
+        skipping.skips = skipping.skips.saturating_add(1);
     }
     skipping.is_reached |= attributes.disabled_after_fast_forward;
     let (skips, is_reached) = (skipping.skips, skipping.is_reached);

@@ -48,6 +48,22 @@ fn import(story: &mut Story, (id, import): (String, Import)) -> Result<bool, Rej
 }
 
 #[test]
+fn a_run_reaches_another_namespace_only_where_commands_may() {
+    let (id, mut run) = export(&story("start w; take w; finish w child=c")).remove(0);
+    for event in &mut run.events {
+        let mut changed = HistoryEvent::decode(&event.bytes[..]).unwrap();
+        if let Some((_, namespace_id)) = crate::runs::decide::import::namespace_of(&mut changed) {
+            *namespace_id = "other".into();
+        }
+        *event = Event::new(changed);
+    }
+    for cross_namespace_commands in [false, true] {
+        let mut target = Story::new(Limits { cross_namespace_commands, ..Limits::default() });
+        assert_eq!(import(&mut target, (id.clone(), run.clone())).is_ok(), cross_namespace_commands);
+    }
+}
+
+#[test]
 fn a_run_goes_on_as_it_would_have_at_its_source() {
     let activity = "start w; take w; finish w activity=a timer=t,60s";
     let parent = "start w; take w; finish w child=c; take w; finish w";
