@@ -53,8 +53,9 @@ use crate::base::tls::{self, Remote, Stream, Tls};
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the calls on a connection may go on after it was asked to leave. Longer than any poll.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often the rest of half a greeting is looked for.
-const GREETING_LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The pauses between looks for the rest of half a greeting. They double, since each look takes a turn.
+const GREETING_PAUSE_MIN: Duration = Duration::from_millis(50);
+const GREETING_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A header that is longer is read, and bounded, by whoever serves the connection.
 const GREETING_BYTES_MAX: usize = 4_096;
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -403,6 +404,7 @@ impl Places {
 /// Resolves when the connection has said what it wants, or something that its server will refuse. Nothing is taken
 /// from it. Returns its first byte.
 async fn greeting(socket: &TcpStream, is_whole: fn(&[u8]) -> bool) -> io::Result<u8> {
+    let mut pause = GREETING_PAUSE_MIN;
     loop {
         // Nothing is kept for a connection before it speaks.
         socket.readable().await?;
@@ -415,7 +417,8 @@ async fn greeting(socket: &TcpStream, is_whole: fn(&[u8]) -> bool) -> io::Result
             return Ok(said[0]);
         }
         drop(said);
-        sleep(GREETING_LOOK_EVERY).await;
+        sleep(pause).await;
+        pause = (pause * 2).min(GREETING_PAUSE_MAX);
     }
 }
 
