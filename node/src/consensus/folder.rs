@@ -26,7 +26,7 @@ const IDENTITY_FILE: &str = "identity.json";
 const LOCK_FILE: &str = "node.lock";
 /// The form of all that is in the folder. It changes with that of any entry, row or file, since a node would otherwise
 /// take what an earlier build wrote for damage.
-pub const FORM: u32 = 6;
+pub const FORM: u32 = 7;
 /// Everything that the store keeps: what is set aside when it is damaged.
 const STORE_FOLDERS: [&str; 3] = ["log", "sorted", "tables"];
 
@@ -526,7 +526,7 @@ mod tests {
     /// A change of it, or of anything else that is stored, is a new form of the folder.
     #[test]
     fn an_identity_is_what_it_was() {
-        const GOLDEN: &str = include_str!("../../golden/identity-6.json");
+        const GOLDEN: &str = include_str!("../../golden/identity-7.json");
         let start = |number, token: &str, before: &str| Start {
             number,
             token: token.to_owned(),
