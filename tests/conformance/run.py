@@ -19,6 +19,8 @@ from harness import environment  # noqa: E402
 
 def main():
     requirements = [HERE / "requirements.txt"]
+    if environment.NEWEST in sys.argv:
+        requirements = [environment.with_newest_sdk(*requirements)]
     # Only those who ask for these parts need their packages.
     requirements += [HERE / f"requirements-{part}.txt" for part in ("ui", "operations") if part in sys.argv]
     python = environment.ensure(*requirements)

@@ -12,10 +12,14 @@ Only the standard library is used here: this runs before anything is installed.
 import hashlib
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
+
+# Asks for the newest Python and TypeScript SDKs in place of the pinned ones.
+NEWEST = "--newest"
 
 
 def ensure(*requirements: pathlib.Path) -> str:
@@ -25,6 +29,17 @@ def ensure(*requirements: pathlib.Path) -> str:
     if not python.exists():
         build(home, requirements)
     return str(python)
+
+
+def with_newest_sdk(requirements: pathlib.Path) -> pathlib.Path:
+    """A copy of the requirements that pins the newest release of the SDK."""
+    versions = run(sys.executable, "-m", "pip", "index", "versions", "temporalio")
+    pin = "temporalio==" + re.search(r"temporalio \((.*?)\)", versions)[1]
+    print(f"with {pin}", file=sys.stderr)
+    copy = cache_dir() / "requirements-newest.txt"
+    copy.parent.mkdir(parents=True, exist_ok=True)
+    copy.write_text(re.sub(r"temporalio==.*", pin, requirements.read_text()))
+    return copy
 
 
 def cache_dir() -> pathlib.Path:
@@ -55,7 +70,8 @@ def build(home: pathlib.Path, requirements: tuple[pathlib.Path, ...]) -> None:
         shutil.rmtree(aside, ignore_errors=True)
 
 
-def run(*command: str) -> None:
+def run(*command: str) -> str:
     done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if done.returncode != 0:
         sys.exit(f"{' '.join(command)} failed:\n{done.stdout}")
+    return done.stdout

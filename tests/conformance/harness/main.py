@@ -8,7 +8,7 @@ import pathlib
 import signal
 import sys
 
-from harness import cargo, servers
+from harness import cargo, environment, servers
 from harness.report import Report, known_differences
 
 PARTS = ("differential", "sdk", "cli", "replay", "examples", "security", "migration")
@@ -55,6 +55,7 @@ def parse(arguments):
         action="store_true",
         help="the server under test is a second real one: shows that the cases are deterministic",
     )
+    parser.add_argument(environment.NEWEST, action="store_true", help="the newest SDKs for Python and TypeScript")
     parser.add_argument("--nodes", type=int, default=1, help="nodes to start with --everlog")
     parser.add_argument("--judge", metavar="HOST:PORT", help="a real server that is already running")
     parser.add_argument("--only", metavar="PATTERN", help="only cases whose name contains or matches this")

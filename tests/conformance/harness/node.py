@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 
-from .environment import cache_dir, run
+from .environment import NEWEST, cache_dir, run
 
 NODE_MAJOR_MIN = 20
 
@@ -21,12 +21,26 @@ NODE_MAJOR_MIN = 20
 def ensure(folder: pathlib.Path) -> dict:
     """The environment in which programs find what `folder/package.json` names."""
     check_node()
+    if NEWEST in sys.argv:
+        folder = with_newest_sdk(folder)
     files = [folder / name for name in ("package.json", "package-lock.json")]
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12]
     home = cache_dir() / f"conformance-node-{digest}"
     if not home.exists():
         build(home, files)
     return dict(os.environ, NODE_PATH=str(home / "node_modules"))
+
+
+def with_newest_sdk(folder: pathlib.Path) -> pathlib.Path:
+    """A folder like this one that pins the newest release of the SDK."""
+    version = run("npm", "view", "--loglevel=error", "@temporalio/worker", "version").strip()
+    print(f"with the TypeScript SDK {version}", file=sys.stderr)
+    copy = cache_dir() / "package-newest"
+    copy.mkdir(exist_ok=True)
+    package = (folder / "package.json").read_text()
+    (copy / "package.json").write_text(re.sub(r'("@temporalio/\w+": )".*"', rf'\1"{version}"', package))
+    run("npm", "install", "--prefix", str(copy), "--package-lock-only", "--ignore-scripts", "--no-audit")
+    return copy
 
 
 def check_node() -> None:

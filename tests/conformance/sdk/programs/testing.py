@@ -69,7 +69,11 @@ async def time_of_each_workflow(env):
         equal(await environment.fast_forward(handle, 1.5 * MONTH), True)
         passed = await environment.get_current_time(handle) - begun
         assert 1.5 * MONTH <= passed < 2 * MONTH, passed
-        equal(await environment.fast_forward(handle, 12 * MONTH), False)
+        try:
+            equal(await environment.fast_forward(handle, 12 * MONTH), False)
+        except Exception as error:
+            # The newest SDK says so by an error.
+            equal(type(error).__name__, "FastForwardInterruptedError")
         equal(await handle.result(), list(range(3)))
 
 
