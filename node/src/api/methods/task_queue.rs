@@ -1,5 +1,7 @@
 //! Task queues as operators and stopping workers see them.
 
+mod concurrency;
+
 use std::collections::HashMap;
 
 use everlog_engine::base::key::slot;
@@ -59,7 +61,7 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
             let backend = &scope.call.shared.backend;
             backend.describe_task_queue(scope.namespace_id(), request.clone()).await?
         };
-        Ok(encode(&described))
+        Ok(concurrency::answer(&described, concurrency::IN_DESCRIPTION, described.config.as_ref()))
     })
     .await
 }
@@ -89,11 +91,13 @@ async fn describe_types(
 }
 
 /// Every node knows what was set; the leader of shard 0 decides it.
-pub(crate) async fn configure(scope: Scope, request: UpdateTaskQueueConfigRequest) -> Answer {
+pub(crate) async fn configure(scope: Scope, mut request: UpdateTaskQueueConfigRequest) -> Answer {
+    concurrency::read(&scope.call.message, &mut request)?;
     let backend = &scope.call.shared.backend;
     let config = backend.configure_task_queue(scope.namespace_id(), request).await;
     let config = config.map_err(|error| Failure::from(error).into_status())?;
-    Ok(encode(&UpdateTaskQueueConfigResponse { config: Some(config) }))
+    let response = UpdateTaskQueueConfigResponse { config: Some(config) };
+    Ok(concurrency::answer(&response, concurrency::IN_UPDATE, response.config.as_ref()))
 }
 
 /// A queue has one home and no parts.
