@@ -168,7 +168,7 @@ impl Claim {
             _ => limit.map(|_| format!("type:{workflow_type}"))?,
         };
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
-        let limit = Some(limit.map_or(1, |limit| (limit as u32).clamp(1, SLOTS_MAX)));
+        let limit = limit.map_or(1, |limit| (limit as u32).clamp(1, SLOTS_MAX));
         let semaphore = SemaphoreKey::new(&run.workflow.namespace_id, &name);
         let (priority, run) = (fairness::priority(priority_key), run.clone());
         let ticket = Ticket { semaphore, priority, since, run, holder: Holder::Workflow, number: 0, limit };

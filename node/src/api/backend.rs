@@ -10,7 +10,10 @@ use everlog_engine::{
     base::{audit::Act, key::RunKey, reject::Reject, time::Time},
     cluster::{self, Cluster},
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
-    runs::reply::{Reply, WorkflowTaskReply},
+    runs::{
+        nexus::{Outcome as NexusOutcome, callback::Completion},
+        reply::{Reply, WorkflowTaskReply},
+    },
     subject::{SubjectRequest, event_log},
     visibility::Counts,
 };

@@ -8,7 +8,6 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
-use everlog_engine::runs::nexus::{Outcome as NexusOutcome, callback::Completion};
 use everlog_engine::{
     base::{
         key::{RunKey, WorkflowKey},

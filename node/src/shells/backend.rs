@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everlog_engine::runs::nexus::{Outcome as NexusOutcome, callback::Completion};
 use everlog_engine::{
     base::{codec::Proto, key::RunKey, reject::Reject, time::Time},
     cluster::{self as engine_cluster, TaskQueueSettings},

@@ -18,9 +18,6 @@ use crate::{
     base::{codec::Proto, key::RunKey, shared::Shared, time::Time},
     runs::{
         execution::{ActivityStart, Copied, CronRun, Execution, MadeByReset, Pause, Problems, Sticky},
-        execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Problems, Sticky},
-        execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Sticky},
-        nexus::Settled,
         nexus::callback::Tried,
     },
     semaphore::{Claim, Holder},

@@ -511,10 +511,3 @@ fn a_repeated_signal_with_start_does_not_terminate_its_own_run() {
     "#]],
     );
 }
-
-/// The system's endpoint repeats a request whose answer it has lost.
-#[test]
-fn a_repeated_signal_with_start_does_not_terminate_its_own_run() {
-    let request = "signal-with-start pack go request=r conflict=terminate\n";
-    check(&request.repeat(2), expect![[""]]);
-}
