@@ -524,14 +524,14 @@ fn what_a_workflow_writes() {
         before = now;
     }
     expect![[r#"
-        start order-1                     7 rows, 1339 bytes,  0 removed
-        signal order-1 name=paid          2 rows,  679 bytes,  0 removed
+        start order-1                     7 rows, 1357 bytes,  0 removed
+        signal order-1 name=paid          2 rows,  697 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    4 rows, 1422 bytes,  0 removed
+        finish order-1 activity=charge    4 rows, 1445 bytes,  0 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
-        complete-activity order-1 charge ok  3 rows,  941 bytes,  0 removed
+        complete-activity order-1 charge ok  3 rows,  959 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      6 rows, 1402 bytes,  4 removed
+        finish order-1 complete=done      6 rows, 1420 bytes,  4 removed
         delete order-1                    0 rows,    0 bytes, 11 removed
     "#]]
     .assert_eq(&table);
