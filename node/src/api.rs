@@ -88,15 +88,17 @@ impl Shared {
         auth::signature::Signer::of(&self.backend.cluster_state())
     }
 
+    /// Brings this node's view of the cluster up to date.
+    pub async fn refresh(&self) -> Result<(), Status> {
+        self.backend.refresh_cluster().await.map_err(|error| route::Failure::from(error).into_status())
+    }
+
     /// A namespace by its name. One that this node has not heard of may be new, so the cluster is asked.
     pub async fn namespace(&self, name: &str) -> Result<Arc<Namespace>, Status> {
         if let Some(namespace) = self.backend.namespace(name) {
             return Ok(namespace);
         }
-        self.backend
-            .refresh_cluster()
-            .await
-            .map_err(|error| crate::api::route::Failure::from(error).into_status())?;
+        self.refresh().await?;
         self.backend.namespace(name).ok_or_else(|| status::namespace_not_found(name))
     }
 
@@ -104,10 +106,7 @@ impl Shared {
         if let Some(namespace) = self.backend.namespace_by_id(id) {
             return Ok(namespace);
         }
-        self.backend
-            .refresh_cluster()
-            .await
-            .map_err(|error| crate::api::route::Failure::from(error).into_status())?;
+        self.refresh().await?;
         self.backend.namespace_by_id(id).ok_or_else(|| status::namespace_not_found(id))
     }
 }

@@ -84,6 +84,10 @@ pub(super) async fn authorize(
     call: &Call,
     request: &impl ApiRequest,
 ) -> Result<Option<Box<Attempt>>, Status> {
+    if request.task_token().is_some() && !call.shared.backend.cluster_state().signing_key.is_set() {
+        // A node that has just joined cannot verify a token yet.
+        call.shared.refresh().await?;
+    }
     let bytes = request.task_token().filter(|_| matches!(call.caller, Caller::Checked { .. }));
     let token = bytes.and_then(|bytes| call.shared.signer().task_token(bytes));
     authorize_in(call, request.namespace(), token.as_ref().map_or("", |token| &token.workflow().namespace_id))
