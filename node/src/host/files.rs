@@ -77,7 +77,7 @@ pub(super) fn raise_limit() -> u64 {
     files
 }
 
-/// How many requests to other servers may be under way. Each has a connection; together they get a quarter of the reserve.
+/// How many requests to other servers may be under way. Their connections get a quarter of the reserve.
 pub(crate) fn outgoing_max() -> usize {
     ((limit() / RESERVED_PART).min(RESERVED_MAX) / 4).max(1) as usize
 }

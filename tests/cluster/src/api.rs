@@ -156,7 +156,7 @@ impl Api {
     }
 }
 
-/// The server has not seen such a call (RFC 9113, 6.8). The client's library calls that INTERNAL, like a broken protocol.
+/// The server has not seen such a call (RFC 9113, 6.8). The client's library calls that INTERNAL all the same.
 fn was_not_taken(status: &Status) -> bool {
     let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     causes

@@ -15,8 +15,8 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::{Either, LocalBoxFuture, select};
 use temporalio_client::{
-    Client, ClientOptions, ClientTlsOptions, Connection, ConnectionOptions, TlsOptions, Url, WorkflowHandle, WorkflowStartOptions,
-    WorkflowStartOptionsBuilder, errors::WorkflowGetResultError,
+    Client, ClientOptions, ClientTlsOptions, Connection, ConnectionOptions, TlsOptions, Url, WorkflowHandle,
+    WorkflowStartOptions, WorkflowStartOptionsBuilder, errors::WorkflowGetResultError,
 };
 use temporalio_common::{
     HasWorkflowDefinition, UntypedWorkflow, WorkflowDefinition,
@@ -84,7 +84,8 @@ async fn connect(address: &str) -> Result<Client> {
 pub async fn connect_with(address: &str, options: ClientOptions) -> Result<Client> {
     let file = |name: &str| std::env::var_os(name).map(std::fs::read).transpose();
     let own = file("CONFORMANCE_CERTIFICATE")?.zip(file("CONFORMANCE_KEY")?);
-    let own = own.map(|(cert, key)| ClientTlsOptions::builder().client_cert(cert).client_private_key(key).build());
+    let own =
+        own.map(|(cert, key)| ClientTlsOptions::builder().client_cert(cert).client_private_key(key).build());
     let tls = file("CONFORMANCE_AUTHORITY")?
         .map(|ca| TlsOptions::builder().server_root_ca_cert(ca).maybe_client_tls_options(own).build());
     let url = Url::parse(&format!("{}://{address}", if tls.is_some() { "https" } else { "http" }))?;
