@@ -25,6 +25,9 @@ const EXPECTED: [&str; 6] = [
     // The same of a task that ended its workflow. The load notices a signal that was refused by mistake.
     "NotFound: workflow execution already completed",
 ];
+/// Said of a call that was handed to a connection as it closed in order, and of one whose connection was cut. Only the
+/// node's log tells them apart.
+const CLOSED: &str = "Unknown: transport error";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_after_the_other() -> Result<()> {
@@ -41,7 +44,11 @@ async fn one_node_after_the_other() -> Result<()> {
     println!("{}", load.slowest_write());
     let errors = load.api.errors();
     println!("{errors:#?}");
-    for error in errors.keys() {
+    let mut has_cut = false;
+    for node in &cluster.nodes {
+        has_cut |= std::fs::read_to_string(node.log_file())?.contains("connections were cut off");
+    }
+    for error in errors.keys().filter(|error| has_cut || *error != CLOSED) {
         ensure!(EXPECTED.iter().any(|expected| error.starts_with(expected)), "a client met: {error}");
     }
     load.conclude(Some(&cluster)).await?;
