@@ -33,7 +33,7 @@ struct Chore {
 
 const CHORES: &[Chore] = &[
     Chore { name: "test", about: "the tests that need nothing but Rust", run: chore::test::run },
-    Chore { name: "ci", about: "everything a change must pass", run: chore::test::run_all },
+    Chore { name: "ci", about: "everything a change must pass [--full]", run: chore::test::run_all },
     Chore { name: "fmt", about: "format the sources (--check: only say what differs)", run: chore::fmt::run },
     Chore {
         name: "lint",

@@ -17,6 +17,13 @@ pub const FOLDER: &str = "tests/conformance/run.py";
 const RUNS: [(&str, &[&str]); 2] =
     [("conformance", &["all"]), ("conformance, three nodes", &["--nodes", "3", "sdk", "cli"])];
 
+/// Runs each SDK once: Python and TypeScript against one node, Rust against three.
+pub const SHORT: &str = "--short";
+const SHORT_RUNS: [(&str, &[&str]); 2] = [
+    ("conformance", &["--without-sdk", "rust", "all"]),
+    ("conformance, three nodes", &["--nodes", "3", "--only", "rust/", "sdk"]),
+];
+
 /// Arguments are passed on; see `tests/conformance/run.py --help`.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let server = tools::server_binary(workspace, Build::Checked)?;
@@ -26,11 +33,13 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         command.arg(workspace.path(FOLDER)).arg("--everlog").arg(&server).args(arguments);
         summary_of(name, command.current_dir(&workspace.root))
     };
-    if !arguments.is_empty() {
-        return start("conformance", &arguments.iter().map(String::as_str).collect::<Vec<_>>());
-    }
+    let runs = match arguments {
+        [] => RUNS,
+        [short] if short == SHORT => SHORT_RUNS,
+        _ => return start("conformance", &arguments.iter().map(String::as_str).collect::<Vec<_>>()),
+    };
     let mut tally = Tally::default();
-    for (name, arguments) in RUNS {
+    for (name, arguments) in runs {
         tally.add(start(name, arguments)?);
     }
     Ok(tally)

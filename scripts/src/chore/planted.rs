@@ -19,6 +19,10 @@ use crate::{
     workspace::Workspace,
 };
 
+/// Leaves out the bugs that take hundreds of seeds.
+pub const SHORT: &str = "--short";
+const RARELY_SEEN: &[&str] = &["message_heard_twice"];
+
 const CONTROL_SEEDS: &str = "20";
 const BUG_LIMIT: Duration = Duration::from_secs(600);
 
@@ -86,5 +90,10 @@ fn conclude(tally: &mut Tally, bug: &str, caught: bool) {
 
 /// All bugs, or those named on the command line.
 fn wanted<'a>(bugs: &[&'a str], only: &[String]) -> Vec<&'a str> {
-    bugs.iter().copied().filter(|bug| only.is_empty() || only.iter().any(|name| name == bug)).collect()
+    let is_wanted = |bug: &&str| match only {
+        [] => true,
+        [short] if short == SHORT => !RARELY_SEEN.contains(bug),
+        names => names.iter().any(|name| name == bug),
+    };
+    bugs.iter().copied().filter(is_wanted).collect()
 }

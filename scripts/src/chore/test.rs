@@ -19,23 +19,46 @@ use crate::{
 struct Part {
     name: &'static str,
     run: fn(&Workspace, &[String]) -> Result<Tally>,
-    /// Its arguments in `cargo x test`, which leaves the others out. In `cargo x ci` a part has none, and does all.
+    /// Its arguments in `cargo x test`, which leaves the others out.
     quick: Option<&'static [&'static str]>,
+    /// Its arguments in `cargo x ci`, which has an hour. In `cargo x ci --full` a part has none, and does all.
+    ci: &'static [&'static str],
 }
 
+/// The process tests that only `cargo x ci --full` runs. Each is a variation of one that stays.
+const LONG_CLUSTER_TESTS: &[&str] = &[
+    "--skip=a_node_that_leads_nothing",
+    "--skip=a_leader_that_is_heard_and_hears_nobody",
+    "--skip=a_leader_that_hears_and_is_not_heard",
+    "--skip=a_follower_that_comes_back_disturbs_nobody",
+    "--skip=two_nodes_that_have_lost_each_other",
+    "--skip=cut_and_healed_again_and_again",
+    "--skip=a_leader_under_load",
+    "--skip=three_nodes_become_five_and_three_again",
+    "--skip=one_node_is_left_and_its_old_copy_does_not_go_on_alone",
+    "--skip=shards_leave_nodes_and_come_back_while_leaders_die",
+    "--skip=a_new_machine_whose_clock_is_set_late",
+    "--skip=a_survivor_goes_on_without_the_majority",
+];
+
 const PARTS: &[Part] = &[
-    Part { name: "tidy", run: tidy::run, quick: None },
-    Part { name: "purity", run: purity::run, quick: None },
+    Part { name: "tidy", run: tidy::run, quick: None, ci: &[] },
+    Part { name: "purity", run: purity::run, quick: None, ci: &[] },
     // The test that is left out compiles all dependencies of the client once more.
-    Part { name: "unit", run: unit::run, quick: Some(&["--", "--skip", "mistakes_do_not_compile"]) },
-    Part { name: "power-cut", run: power_cut::on_files, quick: Some(&["50"]) },
-    Part { name: "sim", run: sim::run, quick: Some(&["--seeds", "50"]) },
-    Part { name: "cluster", run: cluster::run, quick: Some(&["the_leader_of_most_shards"]) },
-    Part { name: "planted", run: planted::run, quick: None },
-    Part { name: "client", run: client::run, quick: None },
-    Part { name: "conformance", run: conformance::run, quick: None },
-    Part { name: "lint", run: lint::run, quick: None },
-    Part { name: "deny", run: deny::run, quick: None },
+    Part { name: "unit", run: unit::run, quick: Some(&["--", "--skip", "mistakes_do_not_compile"]), ci: &[] },
+    Part { name: "power-cut", run: power_cut::on_files, quick: Some(&["50"]), ci: &[] },
+    Part { name: "sim", run: sim::run, quick: Some(&["--seeds", "50"]), ci: &[] },
+    Part {
+        name: "cluster",
+        run: cluster::run,
+        quick: Some(&["the_leader_of_most_shards"]),
+        ci: LONG_CLUSTER_TESTS,
+    },
+    Part { name: "planted", run: planted::run, quick: None, ci: &[planted::SHORT] },
+    Part { name: "client", run: client::run, quick: None, ci: &[] },
+    Part { name: "conformance", run: conformance::run, quick: None, ci: &[conformance::SHORT] },
+    Part { name: "lint", run: lint::run, quick: None, ci: &[] },
+    Part { name: "deny", run: deny::run, quick: None, ci: &[] },
 ];
 
 /// With `--all` it is `cargo x ci`.
@@ -50,8 +73,12 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     }
 }
 
-pub fn run_all(workspace: &Workspace, _: &[String]) -> Result<Tally> {
-    run_parts(workspace, |_| Some(&[]))
+pub fn run_all(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    match arguments {
+        [] => run_parts(workspace, |part| Some(part.ci)),
+        [full] if full == "--full" => run_parts(workspace, |_| Some(&[])),
+        _ => bail!("the only argument is --full"),
+    }
 }
 
 fn run_parts(

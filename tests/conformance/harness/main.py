@@ -59,6 +59,7 @@ def parse(arguments):
     parser.add_argument("--nodes", type=int, default=1, help="nodes to start with --everlog")
     parser.add_argument("--judge", metavar="HOST:PORT", help="a real server that is already running")
     parser.add_argument("--only", metavar="PATTERN", help="only cases whose name contains or matches this")
+    parser.add_argument("--without-sdk", metavar="LANGUAGE", help="leave out the programs of this SDK")
     parser.add_argument("--jobs", type=int, default=16, help="scripts under way at a time")
     parser.add_argument(
         "--timeout-scale", type=float, default=1.0, help="multiplies deadlines on slow machines"

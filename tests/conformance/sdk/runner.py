@@ -25,7 +25,8 @@ def prepare():
 
 def run(_judge, subject, options, report):
     # All are made before the first one runs: making them installs and bundles, which would stall it.
-    chosen = [batch for language in LANGUAGES for batch in language.batches(is_chosen(options))]
+    languages = [it for it in LANGUAGES if it.__name__ != f"sdk.{options.without_sdk}"]
+    chosen = [batch for language in languages for batch in language.batches(is_chosen(options))]
     for result in subjects.check() if options.only is None else ():
         report.add(result)
     nonce = secrets.token_hex(3)
