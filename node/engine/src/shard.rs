@@ -266,6 +266,11 @@ impl Shard {
         self.standalones.len()
     }
 
+    /// How many semaphores are in memory.
+    pub fn semaphores(&self) -> usize {
+        self.semaphores.len()
+    }
+
     /// Whether a worker holds a workflow task of the current run.
     pub fn holds_task(&self, workflow: &WorkflowKey) -> bool {
         self.workflows.get(workflow).is_some_and(Workflow::holds_task)

@@ -56,7 +56,7 @@ pub fn place(ticket: &Ticket) -> Vec<u8> {
     place
 }
 
-/// The row by which a new leader finds a busy semaphore. Its time is always past.
+/// The row by which a sweep finds a busy semaphore. Its time is always past.
 pub fn wake_key(key: &SemaphoreKey) -> Vec<u8> {
     let mut row = rows::time_key(key.0.slot(), Kind::SemaphoreWake, Time(0));
     rows::push_text(&mut row, &key.0.namespace_id);

@@ -54,6 +54,8 @@ pub(super) trait Actor: Debug + Sized {
 
     /// Rows that wake subjects, if time does.
     const WAKE_ROWS: Option<rows::Kind>;
+    /// Set if those rows name no time. A sweep then wakes all that have one, slowly, and begins again after this pause.
+    const SWEEP_PAUSE: Option<Duration> = None;
     /// Actors kept in memory after they have nothing more to do, and for how long.
     const IDLE_MAX: usize = 0;
     const IDLE_KEPT: Duration = Duration::ZERO;
@@ -258,6 +260,8 @@ pub(super) struct Actors<A: Actor> {
     patient_until: Time,
     /// While more is due than may be woken, rows and actors take turns.
     are_rows_first: bool,
+    /// A sweep goes on at this time. It commits nothing, so the log does not set its pace.
+    sweep_at: Time,
 }
 
 impl<A: Actor> Default for Actors<A> {
@@ -273,6 +277,7 @@ impl<A: Actor> Default for Actors<A> {
             woken: 0,
             patient_until: Time(0),
             are_rows_first: false,
+            sweep_at: Time(0),
         }
     }
 }
@@ -429,6 +434,10 @@ impl<A: Actor> Actors<A> {
 
     /// Wakes by rows, until so many are woken: the slots that have waited longest first.
     fn wake_slots(&mut self, now: Time, full: usize, world: &dyn World, proposer: &mut Proposer) {
+        if now < self.sweep_at {
+            return;
+        }
+        let woken = self.woken;
         let due = |(slot, sleeping): (&u16, &Sleeping)| {
             sleeping.at.filter(|at| *at <= now).map(|at| (at.0 / SLOT_TURN.as_nanos() as i64, *slot))
         };
@@ -439,6 +448,9 @@ impl<A: Actor> Actors<A> {
                 break;
             }
             self.wake_slot(now, slot, full - self.woken, world, proposer);
+        }
+        if A::SWEEP_PAUSE.is_some() && self.woken > woken {
+            self.sweep_at = now + WOKEN_PATIENCE;
         }
     }
 
@@ -483,6 +495,12 @@ impl<A: Actor> Actors<A> {
         sleeping.at = next;
         if let Some((last, _)) = found.into_iter().next_back() {
             sleeping.read = last;
+        }
+        if let Some(pause) = A::SWEEP_PAUSE
+            && next.is_none()
+            && !sleeping.read.is_empty()
+        {
+            *sleeping = Sleeping { at: Some(now + pause), read: Vec::new() };
         }
     }
 
@@ -704,7 +722,7 @@ impl<A: Actor> Actors<A> {
                 rows.iter().filter(|(run_id, _)| is_parked(run_id) == of_parked).map(|(_, at)| *at).min()
             };
             if let Some(at) = first_row(false) {
-                self.sleep(A::slot(&key), at);
+                self.sleep(A::slot(&key), A::SWEEP_PAUSE.map_or(at, |pause| now + pause));
             }
             if !runs.is_empty() {
                 // As of its last turn: a retry that has fallen due since was not offered yet.
@@ -730,6 +748,7 @@ impl<A: Actor> Actors<A> {
         }
         let active = self.wakes.first().map(|(at, _)| *at);
         let sleeping = self.sleeping.values().filter_map(|sleeping| sleeping.at).min();
+        let sleeping = sleeping.map(|at| at.max(self.sweep_at));
         let idle = self.idle.first().map(|(since, _)| *since + A::IDLE_KEPT);
         let at = [active, sleeping, idle].into_iter().flatten().min()?;
         // Before that, what is committed makes room.

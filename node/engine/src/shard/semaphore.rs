@@ -1,4 +1,6 @@
 //! A semaphore in memory: all its holders, and the head of its line. The rest of the line is in the tables alone.
+//!
+//! One that only waits for a `Release` may be dropped. That brings it back, or, if it is lost, the sweep of the rows.
 
 #[cfg(test)]
 mod stories;
@@ -33,6 +35,8 @@ use crate::{
 
 /// Tickets of the line that are read at once. At most twice as many are in memory.
 const PAGE_TICKETS: usize = if cfg!(test) { 8 } else { 128 };
+/// Semaphores that are kept idle, with a line or without. One that comes back with a line asks all its holders.
+const SEMAPHORES_IDLE_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 /// A holder hears `Grant` again after this time, which doubles up to the next.
 const GRANT_INTERVAL_MIN: Duration = Duration::from_millis(250);
 const GRANT_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -66,7 +70,9 @@ impl Semaphore {
     fn hold(&mut self, place: Place, slot: Slot) {
         self.unconfirmed += usize::from(!slot.is_confirmed);
         self.grants.insert((Time(0), place.clone()));
-        self.holders.insert(place, Holding { slot, grant_at: Time(0), interval: GRANT_INTERVAL_MIN });
+        // One that was read from the tables and has its slot is asked once, and then seldom.
+        let interval = if slot.is_confirmed { GRANT_INTERVAL_MAX } else { GRANT_INTERVAL_MIN };
+        self.holders.insert(place, Holding { slot, grant_at: Time(0), interval });
     }
 
     /// The tickets of a list behind a place.
@@ -118,6 +124,23 @@ impl Semaphore {
         }
     }
 
+    /// The answer to a `Grant` may have brought this back into memory. To ask again at once would never end.
+    fn put_off_grants(&mut self, now: Time) {
+        let at_once: Vec<_> = self.grants.iter().take_while(|(at, _)| *at == Time(0)).cloned().collect();
+        for grant in at_once {
+            if let Some(holding) = self.holders.get_mut(&grant.1).filter(|holding| holding.slot.is_confirmed)
+            {
+                holding.grant_at = now + holding.interval;
+                self.grants.remove(&grant);
+                self.grants.insert((holding.grant_at, grant.1));
+            }
+        }
+    }
+
+    fn must_read_on(&self) -> bool {
+        self.line.is_empty() && self.unread.is_some()
+    }
+
     fn is_busy(&self) -> bool {
         self.unconfirmed > 0 || !self.line.is_empty() || self.unread.is_some()
     }
@@ -129,8 +152,10 @@ impl Actor for Semaphore {
     type Changes = Vec<Fact>;
 
     const WAKE_ROWS: Option<Kind> = Some(Kind::SemaphoreWake);
-    const IDLE_MAX: usize = 32;
-    const IDLE_KEPT: Duration = Duration::from_secs(10);
+    const SWEEP_PAUSE: Option<Duration> = Some(GRANT_INTERVAL_MAX);
+    const IDLE_MAX: usize = SEMAPHORES_IDLE_MAX;
+    /// Longer than the pause between two grants, so that one with a line stays while there is room.
+    const IDLE_KEPT: Duration = GRANT_INTERVAL_MAX.saturating_mul(2);
 
     fn slot(key: &SemaphoreKey) -> u16 {
         key.0.slot()
@@ -172,6 +197,9 @@ impl Actor for Semaphore {
         world: &dyn World,
     ) {
         self.wake(stamp, batch, world);
+        if verb == Verb::Held {
+            self.put_off_grants(stamp.now);
+        }
         let fact = self.hear(verb, ticket);
         batch.weight.add(fact.as_slice());
         batch.changes.extend(fact);
@@ -236,14 +264,18 @@ impl Actor for Semaphore {
     }
 
     fn wake_at(&self, now: Time) -> Option<Time> {
-        if self.line.is_empty() && self.unread.is_some() {
+        if self.must_read_on() {
             return Some(now);
         }
         self.grants.first().map(|(at, _)| *at).filter(|_| self.is_busy())
     }
 
     fn is_idle(&self, _: Time) -> bool {
-        !self.is_busy()
+        self.unconfirmed == 0 && !self.must_read_on()
+    }
+
+    fn row_wakes(&self) -> Vec<(&str, Time)> {
+        self.has_wake_row.then_some(("", Time(0))).into_iter().collect()
     }
 
     fn of_wake_row(row: &[u8]) -> Option<(SemaphoreKey, String)> {

@@ -337,6 +337,10 @@ impl Story {
         self.shard.actors()
     }
 
+    pub fn semaphores(&self) -> usize {
+        self.shard.semaphores()
+    }
+
     /// How many tasks wait for queues that had no room for them.
     pub fn held_back(&self) -> usize {
         self.shard.held_back()

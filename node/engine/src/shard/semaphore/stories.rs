@@ -144,6 +144,32 @@ fn a_line_that_is_longer_than_its_pages_keeps_its_order_and_sleeps() {
 }
 
 #[test]
+fn keys_with_a_line_leave_memory_and_still_hand_their_slots_on() {
+    let mut story = Story::new(Limits::default());
+    let keys = 10..50;
+    let each = |story: &mut Story, lines: &str| {
+        keys.clone().for_each(|key| tell(story, &lines.replace('#', &key.to_string())));
+    };
+    let all = |name: &str| keys.clone().map(|key| format!("{name}{key}")).collect::<Vec<_>>().join(" ");
+    for name in ["a", "b", "c", "d"] {
+        each(&mut story, &format!("start {name}# key=k#; wait 1ms"));
+    }
+    assert!(story.semaphores() <= super::SEMAPHORES_IDLE_MAX);
+    each(&mut story, "terminate a#");
+    assert_eq!(running(&story), all("b"));
+    // Their releases are lost, under the same leader and under a new one.
+    for (before, ended, next) in [("wait 30s", "b", "c"), ("new-leader; wait 1s", "c", "d")] {
+        tell(&mut story, &format!("{before}; deaf"));
+        assert!(story.semaphores() <= super::SEMAPHORES_IDLE_MAX);
+        each(&mut story, &format!("delete {ended}#"));
+        tell(&mut story, "hearing; wait 30s");
+        assert_eq!(running(&story), all(next));
+    }
+    each(&mut story, "terminate d#");
+    assert!(!has_rows(&story));
+}
+
+#[test]
 fn an_attempt_holds_a_slot_of_its_queue_until_it_ends_in_whatever_way() {
     let mut story = with_activities("a b c d");
     let all = "take-activity d; take-activity c; take-activity b; take-activity a";
