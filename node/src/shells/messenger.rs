@@ -10,6 +10,7 @@ use std::{
 
 use everlog_engine::{
     base::{codec::Proto, reject::Reject},
+    cluster::EndpointTarget,
     runs::{
         message::{Body, Message, Outcome, Subject, completion_from_elsewhere},
         nexus::{
@@ -39,7 +40,7 @@ use crate::shells::{
 
 /// Messages that one node carries at a time; the rest wait their turn.
 const UNDER_WAY_MAX: usize = 1024;
-/// Calls to handlers and strangers, who may take their time: these have room of their own.
+/// Calls to handlers in this cluster, who may take their time: these have room of their own.
 const CALLS_UNDER_WAY_MAX: usize = 4096;
 /// The receiver's shard has answered by then, or is asked again later.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,17 +72,33 @@ impl Messenger {
     pub fn send(&self, message: Message) {
         let messenger = self.clone();
         tokio::spawn(async move {
-            let is_call = matches!(message.body, Body::NexusCall(_) | Body::Post(_));
-            let room = if is_call { &messenger.room_for_calls } else { &messenger.room };
-            let Ok(_room) = room.clone().acquire_owned().await else { return };
+            let room = match messenger.room_for(&message.body) {
+                Some(room) => room.acquire().await.ok(),
+                None => None,
+            };
             let mut next = Some(message);
             while let Some(message) = next {
-                next = messenger.carry(message).await;
+                next = messenger.carry(message, room.is_some()).await;
             }
         });
     }
 
-    async fn carry(&self, mut message: Message) -> Option<Message> {
+    /// None for a request to another server: [`External`] has room for each destination.
+    fn room_for(&self, body: &Body) -> Option<&Semaphore> {
+        match body {
+            Body::Post(_) => None,
+            Body::NexusCall(call) => {
+                let cluster = self.router.cluster().borrow().clone();
+                let is_external = cluster
+                    .endpoint(&call.endpoint_id, &call.endpoint)
+                    .is_some_and(|endpoint| matches!(endpoint.spec.target, EndpointTarget::External { .. }));
+                (!is_external).then_some(&*self.room_for_calls)
+            }
+            _ => Some(&*self.room),
+        }
+    }
+
+    async fn carry(&self, mut message: Message, has_room: bool) -> Option<Message> {
         // Also in a namespace that was deleted: its semaphores empty themselves so.
         if let Body::Ticket(verb, _) = message.body {
             return match tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.router, &message)).await {
@@ -111,6 +128,8 @@ impl Messenger {
         if matches!(message.body, Body::ReleaseChild) {
             return None;
         }
+        // What another server has answered is a message like any other from here on.
+        let _room = if has_room { None } else { self.room.acquire().await.ok() };
         if let Some((kind, answer)) = for_standalone(&message, &outcome) {
             // An answer that is lost is asked for again: the sender still owes its message.
             let _ = self.router.call((StandaloneKey { kind, named: message.from.workflow }, answer)).await;

@@ -4,8 +4,9 @@
 //! bytes of its answer.
 
 use std::{
+    collections::HashMap,
     net::ToSocketAddrs as _,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 
@@ -53,6 +54,8 @@ const CALLBACK_ANSWER_BYTES_MAX: usize = 64 << 10;
 const REASON_CHARS_MAX: usize = 500;
 /// Connections that are kept for the host of an endpoint while nothing is asked of it.
 const IDLE_CONNECTIONS_MAX: usize = 8;
+/// One destination gets this part of the room, so that a silent one leaves room for the others.
+const DESTINATION_PART: usize = 4;
 /// Each look-up of a name holds one of the threads that also read the tables.
 static LOOK_UPS: Semaphore = Semaphore::const_new(64);
 
@@ -62,6 +65,8 @@ pub struct External {
     clients: [[OnceLock<Client>; 2]; 2],
     /// Connections must not take the files that the log needs.
     room: Semaphore,
+    /// By scheme, host and port. A share lives while a request has a place in it, or waits for one.
+    shares: Mutex<HashMap<String, Weak<Semaphore>>>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -110,7 +115,8 @@ fn lasting(message: impl Into<String>) -> Fault {
 
 impl External {
     pub fn new(dynamic: Arc<DynamicConfig>) -> External {
-        External { dynamic, clients: Default::default(), room: Semaphore::new(files::outgoing_max()) }
+        let room = Semaphore::new(files::outgoing_max());
+        External { dynamic, clients: Default::default(), room, shares: Mutex::default() }
     }
 
     /// Starts or cancels an operation at the endpoint with this URL.
@@ -225,7 +231,9 @@ impl External {
             |error: reqwest::Error| passing(format!("{:#}", anyhow::Error::from(error.without_url())));
         let client = self.client(receiver, url.scheme() == "https").map_err(fault)?;
         let until = Instant::now() + within;
-        let room = timeout(within / 4, self.room.acquire()).await;
+        let share = self.share(&url);
+        // In this order: who waits for its share keeps no other destination waiting.
+        let room = timeout(within / 4, async { (share.acquire().await, self.room.acquire().await) }).await;
         let _room = room.map_err(|_| passing("too many requests to other servers are under way"))?;
         let within = until - Instant::now();
         let mut response =
@@ -239,6 +247,22 @@ impl External {
             answer.body.extend_from_slice(if answer.is_cut { &[] } else { &chunk });
         }
         Ok(answer)
+    }
+
+    fn share(&self, url: &Url) -> Arc<Semaphore> {
+        let destination = url.origin().ascii_serialization();
+        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(share) = shares.get(&destination).and_then(Weak::upgrade) {
+            return share;
+        }
+        if shares.len() == shares.capacity() {
+            shares.retain(|_, share| share.strong_count() > 0);
+            let in_use = shares.len();
+            shares.reserve(in_use);
+        }
+        let share = Arc::new(Semaphore::new(files::outgoing_max().div_ceil(DESTINATION_PART)));
+        shares.insert(destination, Arc::downgrade(&share));
+        share
     }
 
     fn client(&self, receiver: Receiver, has_tls: bool) -> reqwest::Result<&Client> {
@@ -426,5 +450,35 @@ mod tests {
                 .await
                 .is_err_and(|fault| fault.retryable && fault.message.starts_with("too many"))
         );
+    }
+
+    #[tokio::test]
+    async fn a_destination_that_has_used_its_share_keeps_no_other_waiting() {
+        let routes = axum::Router::new().route("/", post(|| async { StatusCode::OK }));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async { axum::serve(listener, routes).await });
+        let external = External::new(Arc::default());
+        let url = |host: &str| Url::parse(&format!("http://{host}:{port}/")).unwrap();
+        let ask = |host: &str, millis| {
+            let within = Duration::from_millis(millis);
+            external.send(Receiver::Callback, url(host), HeaderMap::new(), Vec::new(), within, 10_000)
+        };
+        let share = external.share(&url("localhost").join("another/path").unwrap());
+        let places = share.available_permits();
+        assert!(places < external.room.available_permits());
+        let _all = share.acquire_many(places as u32).await;
+        let refused = ask("localhost", 50).await;
+        assert!(refused.is_err_and(|fault| fault.retryable && fault.message.starts_with("too many")));
+        assert!(ask("127.0.0.1", 60_000).await.is_ok_and(|answer| answer.status == StatusCode::OK));
+    }
+
+    #[test]
+    fn shares_that_nobody_uses_are_forgotten() {
+        let external = External::new(Arc::default());
+        for host in 0..1000 {
+            drop(external.share(&Url::parse(&format!("http://host{host}/")).unwrap()));
+        }
+        assert!(external.shares.lock().unwrap().len() < 100);
     }
 }
