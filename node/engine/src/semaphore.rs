@@ -130,12 +130,14 @@ impl SemaphoreKey {
 }
 
 impl Ticket {
-    /// With so many slots held, this ticket waits. That a queue has no limit frees nothing: a node that starts may
-    /// lead a semaphore before it knows the limits.
+    /// With so many slots held, this ticket waits. That a queue has no limit frees nothing: this node may be late to
+    /// hear of it. A node that starts gives no slot of a queue before it knows the limits.
     pub fn limit(&self, limits: &Limits) -> usize {
-        let of_queue =
-            || limits.queue_concurrency.get(self.semaphore.name().strip_prefix(OF_QUEUE)?).copied();
-        of_queue().unwrap_or(self.limit) as usize
+        match self.semaphore.name().strip_prefix(OF_QUEUE) {
+            Some(_) if !limits.knows_queue_concurrency => 0,
+            Some(queue) => limits.queue_concurrency.get(queue).copied().unwrap_or(self.limit) as usize,
+            None => self.limit as usize,
+        }
     }
 }
 

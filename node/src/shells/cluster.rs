@@ -38,6 +38,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Who can't make what a cluster begins with tries again after this.
 const FOUND_PAUSE: Duration = Duration::from_millis(50);
+/// A node that starts and can't catch up tries again after this.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 
 /// Decides a change, here or at the leader of shard 0.
 pub async fn decide(router: &Router, request: Request) -> Result<Reply, Reject> {
@@ -117,6 +119,15 @@ pub async fn refresh(router: &Router) -> Result<(), Reject> {
         }
     };
     tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.map_err(|_| unavailable())
+}
+
+/// Catches up after a start, also if no worker asks this node for a task: its semaphores wait for that.
+pub async fn learn_limits(router: Router) {
+    let Ok(group) = router.groups().get(u64::from(CLUSTER_SHARD)) else { return };
+    let leadership = group.leadership();
+    while leadership.has_changed().is_ok() && router.know_limits().await.is_err() {
+        tokio::time::sleep(CATCH_UP_PAUSE).await;
+    }
 }
 
 /// All API keys, after a change if there is one.

@@ -108,7 +108,8 @@ impl Application for Everlog {
         );
         machine.report(&node.metrics);
         let queues = queue::start(router.clone(), node.clock.clone());
-        let limits = limits_of(view.clone(), dynamic.clone(), node.clock.clone(), self.test_clock.is_some());
+        let limits =
+            limits_of(router.clone(), dynamic.clone(), node.clock.clone(), self.test_clock.is_some());
         let messenger = Messenger::new(router.clone(), limits.clone(), dynamic.clone());
         let world = NodeWorld { tables, limits };
         let slots = view.borrow().slots.clone();
@@ -159,6 +160,7 @@ impl Application for Everlog {
                 "what watches deployments drain",
                 tokio::spawn(deployments::watch_drainage(router.clone(), dynamic.drainage())),
             ),
+            ("what learns the limits", tokio::spawn(cluster::learn_limits(router.clone()))),
             ("what follows the list of members", tokio::spawn(members::follow(router.clone(), node.clone()))),
             (
                 "what raises the feature level",
@@ -274,15 +276,12 @@ fn dynamic_config(config: &Config) -> anyhow::Result<(DynamicConfig, Vec<String>
 
 /// The limits in force: what was configured for the namespace or for all of them, with the namespace's own
 /// retention. While the time is in doubt, nothing is deleted because of it, nor ever where time is skipped.
-fn limits_of(
-    view: ClusterView,
-    dynamic: Arc<DynamicConfig>,
-    clock: Clock,
-    skips_time: bool,
-) -> shard::LimitsOf {
+fn limits_of(router: Router, dynamic: Arc<DynamicConfig>, clock: Clock, skips_time: bool) -> shard::LimitsOf {
     let concurrency = Mutex::new(QueueConcurrency::default());
     Arc::new(move |namespace_id| {
-        let cluster = view.borrow().clone();
+        // First: the view is then at least as new.
+        let knows_limits = router.knows_limits();
+        let cluster = router.cluster().borrow().clone();
         let mut limits = match cluster.namespace_by_id(namespace_id) {
             Ok(namespace) => dynamic.limits(&crate::shells::backend::shown(namespace)),
             Err(_) => Arc::default(),
@@ -295,6 +294,9 @@ fn limits_of(
             if let Some(of_queues) = concurrency.of(&cluster.task_queues, namespace_id) {
                 Arc::make_mut(&mut limits).queue_concurrency = of_queues;
             }
+        }
+        if !knows_limits {
+            Arc::make_mut(&mut limits).knows_queue_concurrency = false;
         }
         if skips_time {
             Arc::make_mut(&mut limits).retention = DURATION_MAX;

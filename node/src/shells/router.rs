@@ -123,11 +123,15 @@ impl Router {
     /// Returns when tasks may be handed out. A node that starts may have forgotten that the last changes of the
     /// cluster were committed, and with them the concurrency limit of a queue.
     pub async fn know_limits(&self) -> Result<(), Reject> {
-        if self.inner.cluster_known.get().is_none() {
+        if !self.knows_limits() {
             Box::pin(crate::shells::cluster::refresh(self)).await?;
             let _ = self.inner.cluster_known.set(());
         }
         Ok(())
+    }
+
+    pub fn knows_limits(&self) -> bool {
+        self.inner.cluster_known.get().is_some()
     }
 
     /// Shards and queues know the router, so it hears of them after they have started.

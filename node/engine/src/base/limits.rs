@@ -86,6 +86,8 @@ pub struct Limits {
     pub feature_level: u32,
     /// How many attempts of activities may run at once, by the name of their queue.
     pub queue_concurrency: Arc<BTreeMap<String, u32>>,
+    /// Not on a node that starts: until it has caught up with the cluster, it may have older and higher numbers.
+    pub knows_queue_concurrency: bool,
     /// `system.enableEagerWorkflowStart`
     pub eager_workflow_start: bool,
     /// `system.enableActivityEagerExecution`
@@ -158,6 +160,7 @@ impl Default for Limits {
             deletes_closed: true,
             feature_level: 1,
             queue_concurrency: Arc::default(),
+            knows_queue_concurrency: true,
             eager_workflow_start: true,
             eager_activities: true,
             updates_in_flight_max: 10,

@@ -57,6 +57,8 @@ pub(super) struct Semaphore {
     unread: Option<Place>,
     /// Whether the tables have its wake-up row.
     has_wake_row: bool,
+    /// When it looks again whether the node knows its limit.
+    retry_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -178,6 +180,7 @@ impl Actor for Semaphore {
             line: BTreeMap::new(),
             unread: Some(Place::new()),
             has_wake_row: world.row(&rows::wake_key(key)).is_some(),
+            retry_at: None,
         };
         for (place, slot) in semaphore.read(List::Holding, &[], usize::MAX, world) {
             if let Some(slot) = slot.filter(|_| !planted::is(Bug::SlotsForgotten)) {
@@ -224,6 +227,8 @@ impl Actor for Semaphore {
             facts.extend([Fact::StopsWaiting(ticket), Fact::Holds(slot.clone())]);
             self.hold(place, slot);
         }
+        let lacks_limit = self.line.values().next().is_some_and(|first| first.limit(stamp.limits) == 0);
+        self.retry_at = lacks_limit.then(|| stamp.now + GRANT_INTERVAL_MIN);
         if self.has_wake_row != self.is_busy() {
             self.has_wake_row = self.is_busy();
             facts.push(Fact::Busy(self.has_wake_row));
@@ -267,7 +272,8 @@ impl Actor for Semaphore {
         if self.must_read_on() {
             return Some(now);
         }
-        self.grants.first().map(|(at, _)| *at).filter(|_| self.is_busy())
+        let grant_at = self.grants.first().map(|(at, _)| *at).filter(|_| self.is_busy());
+        grant_at.into_iter().chain(self.retry_at).min()
     }
 
     fn is_idle(&self, _: Time) -> bool {

@@ -207,3 +207,18 @@ fn a_leader_that_does_not_know_the_limit_yet_frees_no_slot() {
     tell(&mut story, "new-leader; wait 10s; take-activity c; take-activity b");
     assert_eq!(working(&story), "a");
 }
+
+#[test]
+fn a_node_that_starts_gives_no_slot_under_a_limit_that_was_lowered_since() {
+    let mut story = with_activities("a b c");
+    let limits = Arc::make_mut(&mut story.tables.limits);
+    limits.queue_concurrency = Arc::new([("q".into(), 3)].into());
+    limits.knows_queue_concurrency = false;
+    tell(&mut story, "new-leader; complete-activity a x; start w key=k; wait 5s");
+    assert_eq!(running(&story), "a b c w");
+    let limits = Arc::make_mut(&mut story.tables.limits);
+    limits.queue_concurrency = Arc::new([("q".into(), 1)].into());
+    limits.knows_queue_concurrency = true;
+    tell(&mut story, "wait 1s; take-activity c; take-activity b");
+    assert_eq!(working(&story), "b");
+}
