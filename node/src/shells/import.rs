@@ -1,6 +1,6 @@
 //! A run of another server on its way to its shard.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everlog_engine::{
@@ -13,18 +13,23 @@ use everlog_engine::{
     cluster::Cluster,
     runs::{
         decide::import::{EVENT_BYTES_MAX, Import, namespace_of},
+        evolve::is_null,
         fact::Event,
         reply::Reply,
         request::Request,
     },
     shard::REQUEST_FACTS_BYTES_MAX,
-    visibility::predefined_attributes,
+    visibility::{ValueType, predefined_attributes},
 };
-use everlog_proto::api::{history::v1::HistoryEvent, workflow::v1::PendingActivityInfo};
+use everlog_proto::api::{
+    history::v1::{HistoryEvent, history_event::Attributes},
+    workflow::v1::PendingActivityInfo,
+};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    api::checks::{nesting, search_attributes::check_value},
     base::audit::{attempt, on_behalf},
     shells::{
         cluster,
@@ -97,8 +102,16 @@ fn decode(cluster: &Cluster, run: ImportedRun) -> Result<(WorkflowKey, Import), 
     {
         return Err(invalid("it is too large".into()));
     }
-    let event = |bytes: &Bytes| {
-        let mut event = HistoryEvent::decode(&bytes[..]).map_err(|error| invalid(error.to_string()))?;
+    let too_deep =
+        |info: &Proto<PendingActivityInfo>| nesting::fault_of::<PendingActivityInfo>(&info.0.encode_to_vec());
+    if let Some(fault) = run.activities.iter().find_map(too_deep) {
+        return Err(invalid(format!("an activity {fault}")));
+    }
+    let predefined = predefined_attributes().iter().map(|(name, kind)| ((*name).to_owned(), *kind));
+    let types: BTreeMap<String, ValueType> = own.custom_attributes().into_iter().chain(predefined).collect();
+    let event = |(at, bytes): (usize, &Bytes)| {
+        let mut event = read_event(bytes, &run.source_namespace, &types)
+            .map_err(|why| invalid(format!("event {}: {why}", at + 1)))?;
         if let Some((name, id)) = namespace_of(&mut event) {
             if *name == run.source_namespace {
                 name.clone_from(&own.name);
@@ -107,12 +120,94 @@ fn decode(cluster: &Cluster, run: ImportedRun) -> Result<(WorkflowKey, Import), 
         }
         Ok(Event::new(event))
     };
-    let predefined = predefined_attributes().iter().map(|(name, _)| (*name).to_owned());
     let import = Import {
-        events: run.events.iter().map(event).collect::<Result<_, Reject>>()?,
+        events: run.events.iter().enumerate().map(event).collect::<Result<_, Reject>>()?,
         run_id: run.run_id,
         activities: run.activities.into_iter().map(|info| info.0).collect(),
-        attributes: own.search_attributes.keys().cloned().chain(predefined).collect(),
+        attributes: types.keys().cloned().collect(),
     };
     Ok((WorkflowKey::new(&own.id, &run.workflow_id), import))
+}
+
+/// An event passes the checks that the API makes of a request. `types` are those of the namespace's search attributes.
+fn read_event(
+    bytes: &[u8],
+    source_namespace: &str,
+    types: &BTreeMap<String, ValueType>,
+) -> Result<HistoryEvent, String> {
+    if let Some(fault) = nesting::fault_of::<HistoryEvent>(bytes) {
+        return Err(format!("it {fault}"));
+    }
+    let event = HistoryEvent::decode(bytes).map_err(|error| error.to_string())?;
+    // Also values that were replaced count: a reset brings them back.
+    let attributes = match &event.attributes {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.search_attributes.as_ref(),
+        Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(a)) => a.search_attributes.as_ref(),
+        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a))
+            if a.namespace.is_empty() || a.namespace == source_namespace =>
+        {
+            a.search_attributes.as_ref()
+        }
+        _ => None,
+    };
+    for (name, payload) in attributes.into_iter().flat_map(|all| &all.indexed_fields) {
+        if let Some(kind) = types.get(name).filter(|_| !is_null(payload)) {
+            check_value(name, *kind, payload).map_err(|status| status.message().to_owned())?;
+        }
+    }
+    Ok(event)
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_proto::api::{
+        common::v1::{Payload, SearchAttributes},
+        failure::v1::Failure,
+        history::v1::{
+            UpsertWorkflowSearchAttributesEventAttributes, WorkflowExecutionFailedEventAttributes,
+        },
+    };
+
+    use super::*;
+
+    fn refusal(attributes: Attributes) -> String {
+        let bytes = HistoryEvent { attributes: Some(attributes), ..Default::default() }.encode_to_vec();
+        read_event(&bytes, "default", &[("Count".to_owned(), ValueType::Int)].into())
+            .err()
+            .unwrap_or_default()
+    }
+
+    #[test]
+    fn an_event_leaves_room_for_the_answers_around_it() {
+        let failed = |levels: usize| {
+            let failure = (0..levels).fold(None, |cause: Option<Failure>, _| {
+                Some(Failure { cause: cause.map(Box::new), ..Default::default() })
+            });
+            let failed = WorkflowExecutionFailedEventAttributes { failure, ..Default::default() };
+            refusal(Attributes::WorkflowExecutionFailedEventAttributes(failed))
+        };
+        assert_eq!(failed(80), "");
+        assert!(failed(98).contains("nested inside each other"));
+    }
+
+    #[test]
+    fn search_attributes_are_of_their_types() {
+        let upserted = |value: &str| {
+            let payload = Payload {
+                metadata: [("encoding".to_owned(), b"json/plain".to_vec())].into(),
+                data: value.as_bytes().to_vec(),
+                ..Default::default()
+            };
+            let search_attributes =
+                Some(SearchAttributes { indexed_fields: [("Count".to_owned(), payload)].into() });
+            let upsert = UpsertWorkflowSearchAttributesEventAttributes {
+                search_attributes,
+                workflow_task_completed_event_id: 4,
+            };
+            refusal(Attributes::UpsertWorkflowSearchAttributesEventAttributes(upsert))
+        };
+        assert_eq!(upserted("7"), "");
+        assert_eq!(upserted(""), "");
+        assert_eq!(upserted("true"), "invalid value for search attribute Count of type Int: true");
+    }
 }

@@ -4,7 +4,7 @@
 //! failure. So a request is refused well below what can be read, once, before anything decodes it.
 
 use everlog_engine::base::nesting::{self, Schema, Unknown, is_deeper};
-use everlog_proto::prost::Message as _;
+use everlog_proto::prost::{Message as _, Name};
 use prost_reflect::{Kind, MessageDescriptor};
 use tonic::Status;
 
@@ -18,16 +18,20 @@ const LEVELS_MAX: usize = nesting::LEVELS_MAX - ADDED_LEVELS_MAX;
 
 /// Refuses a message that is nested too deep for what is asked by the method at `path`.
 pub(crate) fn check(path: &str, message: &[u8]) -> Result<(), Status> {
-    if !is_deeper(message, LEVELS_MAX, &Unknown) {
-        return Ok(());
-    }
+    fault(message, || input(path))
+        .map_or(Ok(()), |fault| Err(Status::invalid_argument(format!("the request {fault}"))))
+}
+
+/// The same bound for a message of the API that comes in no request.
+pub(crate) fn fault_of<M: Name>(message: &[u8]) -> Option<String> {
+    fault(message, || POOL.get_message_by_name(&M::full_name()))
+}
+
+fn fault(message: &[u8], kind: impl FnOnce() -> Option<MessageDescriptor>) -> Option<String> {
     // Payloads may look like messages. Only types can tell, which takes longer.
-    let is_too_deep = input(path).is_none_or(|kind| is_deeper(message, LEVELS_MAX, &Known(kind)));
-    if is_too_deep {
-        let text = format!("the request has more than {LEVELS_MAX} messages nested inside each other");
-        return Err(Status::invalid_argument(text));
-    }
-    Ok(())
+    let is_too_deep = is_deeper(message, LEVELS_MAX, &Unknown)
+        && kind().is_none_or(|kind| is_deeper(message, LEVELS_MAX, &Known(kind)));
+    is_too_deep.then(|| format!("has more than {LEVELS_MAX} messages nested inside each other"))
 }
 
 /// The type of a method's requests.

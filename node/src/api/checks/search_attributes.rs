@@ -143,7 +143,7 @@ fn find(attributes: &[(&str, ValueType)], name: &str) -> Option<ValueType> {
     attributes.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind)
 }
 
-fn check_value(name: &str, kind: ValueType, payload: &Payload) -> Result<(), Status> {
+pub(crate) fn check_value(name: &str, kind: ValueType, payload: &Payload) -> Result<(), Status> {
     let refused =
         |value: &str| invalid(format!("invalid value for search attribute {name} of type {}: {value}", kind));
     let value = match (encoding_of(payload), serde_json::from_slice(&payload.data)) {
