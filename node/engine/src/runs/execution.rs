@@ -259,14 +259,16 @@ impl Execution {
         shown
     }
 
-    /// What the run's state has beside what its history has: that is bounded with the history.
+    /// What clients and workers can pile up in the run's state.
     pub fn state_bytes(&self) -> usize {
         use prost::Message;
         let activity = |activity: &Shared<Activity>| {
             let details = activity.heartbeat_details.as_ref().map_or(0, |details| details.0.encoded_len());
             details + activity.last_failure.as_ref().map_or(0, |failure| failure.0.encoded_len())
         };
-        self.activities.values().map(activity).sum::<usize>() + self.buffered_bytes()
+        self.activities.values().map(activity).sum::<usize>()
+            + self.buffered_bytes()
+            + self.nexus.callback_bytes()
     }
 
     pub fn buffered_bytes(&self) -> usize {

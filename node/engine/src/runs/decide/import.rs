@@ -298,6 +298,8 @@ fn go_on(turn: &mut Turn<'_>, task: Task, import: &Import) -> Result<(), Reject>
     for info in &import.activities {
         restore_activity(turn, info).map_err(|why| invalid(format!("an activity: {why}")))?;
     }
+    let fits = turn.execution.state_bytes() <= turn.stamp.limits.state_bytes_max;
+    need(fits, "the state of the run is too large").map_err(invalid)?;
     match task {
         // A sticky queue is one of the other server.
         Task::Scheduled => turn.record(Record::TaskMoved { queue: turn.execution.task_queue().to_owned() }),
@@ -358,10 +360,7 @@ fn restore_activity(turn: &mut Turn<'_>, info: &PendingActivityInfo) -> Result<(
         }
         turn.record(Record::ActivityPaused { scheduled_event_id, pause: Some(pause) });
     }
-    need(
-        turn.execution.state_bytes() <= turn.stamp.limits.state_bytes_max,
-        "the state of the run is too large",
-    )
+    Ok(())
 }
 
 /// The name and the id of the namespace that an event speaks of. Ids differ from one server to the next.

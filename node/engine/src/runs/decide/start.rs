@@ -327,12 +327,7 @@ fn attach(current: &mut Turn<'_>, request: &StartWorkflowExecutionRequest) -> Re
     let request_id = if options.attach_request_id { request.request_id.clone() } else { String::new() };
     let callbacks =
         if options.attach_completion_callbacks { request.completion_callbacks.clone() } else { Vec::new() };
-    let (there, most) = (current.execution.nexus.callbacks.len(), current.stamp.limits.callbacks_max);
-    if there + callbacks.len() > most {
-        return Err(Reject::FailedPrecondition(format!(
-            "cannot attach more than {most} callbacks to a workflow ({there} callbacks already attached)"
-        )));
-    }
+    super::callback::check_room(current, &callbacks)?;
     let links = if options.attach_links { request.links.clone() } else { Vec::new() };
     let attributes = Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
         WorkflowExecutionOptionsUpdatedEventAttributes {

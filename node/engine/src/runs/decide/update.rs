@@ -90,7 +90,7 @@ fn admit(turn: &mut Turn<'_>, request: &UpdateRequest) -> Result<(), Reject> {
         return callbacks::attach(turn, request);
     }
     check_room(turn, request)?;
-    callbacks::check_room(turn, request)?;
+    super::callback::check_room(turn, &request.completion_callbacks)?;
     turn.volatile.updates.push(WaitingUpdate {
         id: id.to_owned(),
         request: Some(Proto(request.clone()).into()),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::api::history::v1::HistoryEvent;
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -25,4 +26,16 @@ pub struct Nexus {
     pub end: Option<Shared<Proto<HistoryEvent>>>,
     /// When and how updates ended, until all their callbacks have been told.
     pub update_ends: BTreeMap<u32, Shared<(Time, End)>>,
+}
+
+impl Nexus {
+    /// The callbacks, and the ends of updates that are kept for them.
+    pub fn callback_bytes(&self) -> usize {
+        let callbacks = self.callbacks.iter().map(|it| it.callback.0.encoded_len());
+        let ends = self.update_ends.values().map(|end| match &end.1 {
+            End::Succeeded(result) => result.as_ref().map_or(0, |result| result.0.encoded_len()),
+            End::Failed { failure, .. } => failure.0.encoded_len(),
+        });
+        callbacks.chain(ends).sum()
+    }
 }

@@ -1,6 +1,7 @@
 //! Nexus operations, and workflows that carry them out.
 
 use super::{check, expect};
+use crate::base::limits::Limits;
 
 /// With an operation that is scheduled.
 const SCHEDULED: &str = "
@@ -430,7 +431,11 @@ const ACCEPTED: &str = "
 
 /// How the operations of all workflows have ended, and how many callbacks were attached by events.
 fn ends(story: &str) -> String {
-    let mut told = crate::testing::Story::new(Default::default());
+    ends_with(story, Limits::default())
+}
+
+fn ends_with(story: &str, limits: Limits) -> String {
+    let mut told = crate::testing::Story::new(limits);
     let lines = SCHEDULED.lines().chain(story.lines()).map(str::trim);
     lines.filter(|line| !line.is_empty()).for_each(|line| told.tell(line));
     let text = told.end();
@@ -454,6 +459,19 @@ fn an_update_that_its_run_leaves_behind_fails_its_operation() {
     expect![[r#"
         8 NexusOperationFailed 5 "Workflow Update failed because the Workflow completed before the Update completed."
     "#]].assert_eq(&ends(&format!("{ACCEPTED} terminate pack")));
+}
+
+#[test]
+fn callbacks_and_the_ends_that_wait_for_them_count_as_state() {
+    let within =
+        |state_bytes_max, story: &str| ends_with(story, Limits { state_bytes_max, ..Limits::default() });
+    let told = within(50, "start pack \n send-update pack change for=order");
+    assert!(told.contains("whose state would exceed 50 bytes"), "{told}");
+    let result = "x".repeat(3_000);
+    let story = format!("{ACCEPTED} signal pack go \n take pack \n finish pack respond=change,{result}");
+    assert!(within(5_000, &story).contains("NexusOperationCompleted"));
+    let told = within(2_000, &story);
+    assert!(told.contains("Workflow mutable state size exceeds limit."), "{told}");
 }
 
 #[test]

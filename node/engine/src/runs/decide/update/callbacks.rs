@@ -15,7 +15,7 @@ use everlog_proto::api::{
 use super::{id_of, waiting};
 use crate::{
     base::{codec::Proto, reject::Reject},
-    runs::{fact::Record, turn::Turn},
+    runs::{decide::callback::check_room, fact::Record, turn::Turn},
 };
 
 /// A further request for an update that is known.
@@ -27,7 +27,7 @@ pub(super) fn attach(turn: &mut Turn<'_>, request: &UpdateRequest) -> Result<(),
     {
         return Ok(());
     }
-    check_room(turn, request)?;
+    check_room(turn, &request.completion_callbacks)?;
     let options = WorkflowUpdateOptionsUpdate {
         update_id: id.to_owned(),
         attached_request_id: request.request_id.clone(),
@@ -47,22 +47,6 @@ fn is_repeated(turn: &Turn<'_>, id: &str, request_id: &str) -> bool {
             first.is_some_and(|first| first.request_id == request_id)
                 || update.attached.iter().any(|other| other.attached_request_id == request_id)
         })
-}
-
-/// The callbacks of a run and of all its updates count together, also those that wait for an acceptance.
-pub(super) fn check_room(turn: &Turn<'_>, request: &UpdateRequest) -> Result<(), Reject> {
-    let mut there = turn.execution.nexus.callbacks.len();
-    for update in &turn.volatile.updates {
-        there += update.request.as_ref().map_or(0, |first| first.completion_callbacks.len());
-        there += update.attached.iter().map(|it| it.attached_completion_callbacks.len()).sum::<usize>();
-    }
-    let (more, most) = (request.completion_callbacks.len(), turn.stamp.limits.callbacks_max);
-    if more > 0 && there + more > most {
-        return Err(Reject::FailedPrecondition(format!(
-            "cannot attach more than {most} callbacks to a workflow ({there} callbacks already attached)"
-        )));
-    }
-    Ok(())
 }
 
 pub(super) fn write(turn: &mut Turn<'_>, options: WorkflowUpdateOptionsUpdate) {
