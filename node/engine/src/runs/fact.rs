@@ -219,7 +219,7 @@ pub enum Record {
         holder: Holder,
         claim: Option<Box<Claim>>,
     },
-    /// An update that a reset had admitted with its callbacks was rejected.
+    /// An update that a reset had admitted with its callbacks was rejected, or a reset has left it out.
     UpdateRejected {
         update_id: String,
         at: Time,

@@ -15,6 +15,7 @@ mod with_start;
 
 use std::time::Duration;
 
+pub use callbacks::fail_left_out;
 use everlog_proto::api::{
     enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, failure::v1::Failure,
     update::v1::Request as UpdateRequest, workflowservice::v1::UpdateWorkflowExecutionRequest,

@@ -94,6 +94,9 @@ impl Batch<RunChanges> {
         let behind = Reapplied { events: behind, excluded: &excluded };
         let new = reset::begin(stamp, &base, request, &new_run_id, behind)?;
         prove(&new.facts)?;
+        if was_running {
+            decide::update::fail_left_out(&mut current, &new.execution);
+        }
         if is_current {
             reset::note(&mut current, &request.request_id, &new_run_id);
         }

@@ -514,6 +514,12 @@ fn a_reset_hands_an_update_on_with_its_callback() {
     .assert_eq(&ends(&format!("{reset} finish pack reject=change,no")));
 }
 
+#[test]
+fn an_update_that_a_reset_leaves_out_fails_its_operation() {
+    let told = ends(&format!("{ACCEPTED} reset pack 4 exclude=update"));
+    assert!(told.contains("NexusOperationFailed") && told.contains("did not reapply it"), "{told}");
+}
+
 /// The system's endpoint repeats a request whose answer it has lost.
 #[test]
 fn a_repeated_signal_with_start_does_not_terminate_its_own_run() {

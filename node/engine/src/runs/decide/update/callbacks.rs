@@ -3,6 +3,8 @@
 //! Those of the first request are in the event that accepts the update. A further request for the same update leaves
 //! its own by an event of changed options. Whoever is told an outcome or a rejection at once needs none.
 
+use std::collections::BTreeSet;
+
 use everlog_proto::api::{
     failure::v1::Failure,
     history::v1::{
@@ -12,10 +14,16 @@ use everlog_proto::api::{
     update::v1::Request as UpdateRequest,
 };
 
-use super::{id_of, waiting};
+use super::{id_of, messages::server_failure, waiting};
 use crate::{
     base::{codec::Proto, reject::Reject},
-    runs::{decide::callback::check_room, fact::Record, turn::Turn},
+    runs::{
+        decide::callback::check_room,
+        execution::Execution,
+        fact::Record,
+        nexus::{Settled, callback::Tried},
+        turn::Turn,
+    },
 };
 
 /// A further request for an update that is known.
@@ -63,4 +71,33 @@ pub(super) fn rejected(turn: &mut Turn<'_>, id: &str, failure: &Failure) {
         let (update_id, failure) = (id.to_owned(), Proto(failure.clone()));
         turn.record(Record::UpdateRejected { update_id, at: turn.now(), failure });
     }
+}
+
+/// A reset has ended this run. Callbacks of updates that the new run has not taken over hear a failure.
+pub fn fail_left_out(ended: &mut Turn<'_>, new: &Execution) {
+    let taken: BTreeSet<_> = waiting_callbacks(new).into_iter().map(|(_, key)| key).collect();
+    let (handed_on, left_out): (Vec<_>, Vec<_>) =
+        waiting_callbacks(&ended.execution).into_iter().partition(|(_, key)| taken.contains(key));
+    let updates: BTreeSet<String> = left_out.into_iter().map(|(_, (update_id, _))| update_id).collect();
+    let (at, settled) = (ended.now(), Some(Settled::Succeeded));
+    // An update ends for all its callbacks at once, so those that the new run delivers are settled here.
+    for (index, (update_id, _)) in handed_on {
+        if updates.contains(&update_id) {
+            ended.record(Record::CallbackTried(Tried { index, at, failure: None, next_time: at, settled }));
+        }
+    }
+    for update_id in updates {
+        let message = "Workflow Update failed because a reset of the Workflow did not reapply it.";
+        let failure = Proto(server_failure(message, "UpdateNotReapplied"));
+        ended.record(Record::UpdateRejected { update_id, at, failure });
+    }
+}
+
+/// The callbacks of updates that have not ended: their places, with the ids of the update and of the request.
+fn waiting_callbacks(execution: &Execution) -> Vec<(u32, (String, String))> {
+    let found = execution.nexus.callbacks.iter().enumerate().filter_map(|(index, callback)| {
+        let update = callback.update.as_ref().filter(|update| update.end.is_none())?;
+        Some((index as u32, (update.id.clone(), callback.request_id.clone())))
+    });
+    found.collect()
 }
