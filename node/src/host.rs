@@ -52,6 +52,7 @@ const READY_QUORUM_AGE_MAX: Duration = Duration::from_secs(3);
 /// How long each part of a stop may take; together they stay below [`STOP_TIMEOUT`].
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const TRACES_TIMEOUT: Duration = Duration::from_millis(500);
 /// A stop that takes longer is cut short: a supervisor would do it less gently.
 const STOP_TIMEOUT: Duration = Duration::from_secs(9);
@@ -113,6 +114,8 @@ pub struct Services {
     pub handlers: Handlers,
     /// Ends the polls that wait here with empty answers. Called once, on a stop.
     pub drain: Box<dyn FnOnce() -> BoxFuture<'static, ()> + Send>,
+    /// Writes what only memory has. Awaited on a stop, behind the last answer and while the groups still run.
+    pub flush: BoxFuture<'static, ()>,
     /// Resolves with what has died, if something does without which the node must not go on.
     pub died: BoxFuture<'static, String>,
 }
@@ -366,6 +369,9 @@ pub async fn run(
         };
         if tokio::time::timeout(DRAIN_TIMEOUT, answered).await.is_err() {
             tracing::warn!("some connections were cut off");
+        }
+        if tokio::time::timeout(FLUSH_TIMEOUT, services.flush).await.is_err() {
+            tracing::warn!("some records of the audit log were not written in time");
         }
         // On a full disk the groups would wait for their log.
         store.lose_patience();

@@ -22,6 +22,7 @@ use crate::shells::{
 };
 
 const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
+const FLUSH_RETRY_EVERY: Duration = Duration::from_millis(50);
 /// A page with fewer has all that there were.
 pub const PAGE_RECORDS: usize = 1_000;
 /// Strangers must not fill the disks. A node records so many refusals at once, and so many a second in the long run.
@@ -39,7 +40,11 @@ pub struct AuditCursor {
 
 /// Acts that have no entry of their own, on their way to shard 0.
 #[derive(Default)]
-pub struct Unrecorded(Mutex<Waiting>);
+pub struct Unrecorded {
+    waiting: Mutex<Waiting>,
+    /// Taken from those that wait, and not known to be written. Whoever writes holds the lock.
+    page: tokio::sync::Mutex<Vec<Act>>,
+}
 
 #[derive(Default)]
 struct Waiting {
@@ -51,7 +56,7 @@ struct Waiting {
 
 impl Unrecorded {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn add(&self, act: Act) {
@@ -74,6 +79,30 @@ impl Unrecorded {
             .then(|| Act { outcome: format!("{dropped} more calls have no record"), ..Act::default() });
         waiting.acts.drain(..count).chain(rest).collect()
     }
+
+    /// Tries to write one page, and says whether it did. None if nothing waits.
+    async fn write_page<F: Future<Output = bool>>(&self, write: impl FnOnce(Vec<Act>) -> F) -> Option<bool> {
+        let mut page = self.page.lock().await;
+        if page.is_empty() {
+            *page = self.of_one_second();
+        }
+        if page.is_empty() {
+            return None;
+        }
+        let is_written = write(page.clone()).await;
+        if is_written {
+            page.clear();
+        }
+        Some(is_written)
+    }
+
+    async fn flush<F: Future<Output = bool>>(&self, write: impl Fn(Vec<Act>) -> F + Copy) {
+        while let Some(is_written) = self.write_page(write).await {
+            if !is_written {
+                sleep(FLUSH_RETRY_EVERY).await;
+            }
+        }
+    }
 }
 
 /// Records that the present call has asked for something that is no decision of a shard.
@@ -89,18 +118,19 @@ pub async fn note(router: &Router, operation: &str, subject: String) {
 
 /// Writes them for ever. Those that a change of the leader leaves in doubt may be written twice.
 pub async fn keep_recording(router: Router) {
-    let mut acts = Vec::new();
     loop {
         sleep(Duration::from_secs(1)).await;
-        if acts.is_empty() {
-            acts = router.unrecorded().of_one_second();
-        }
-        if !acts.is_empty()
-            && messages::send(&router, CLUSTER_SHARD, NodeMessage::Record(acts.clone())).await.is_ok()
-        {
-            acts.clear();
-        }
+        router.unrecorded().write_page(|acts| record(router.clone(), acts)).await;
     }
+}
+
+/// Writes all that wait, before a stop. The caller bounds the time.
+pub async fn flush(router: Router) {
+    router.unrecorded().flush(|acts| record(router.clone(), acts)).await;
+}
+
+async fn record(router: Router, acts: Vec<Act>) -> bool {
+    messages::send(&router, CLUSTER_SHARD, NodeMessage::Record(acts)).await.is_ok()
 }
 
 /// Writes an envelope without an entry, as the leader of a shard.
@@ -183,4 +213,26 @@ async fn expire_in(router: &Router, shard: u16, before: Time) -> Result<(), Reje
         write(router, shard, Vec::new(), expired).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flush_writes_all_that_waits_and_a_page_that_had_failed() {
+        let unrecorded = Unrecorded::default();
+        (0..=2 * PAGE_RECORDS).for_each(|_| unrecorded.add(Act::default()));
+        assert_eq!(unrecorded.write_page(|_| ready(false)).await, Some(false));
+        let (has_leader, written) = (Cell::new(false), Cell::new(0));
+        let write = |acts: Vec<Act>| {
+            let is_written = has_leader.replace(true);
+            written.set(written.get() + if is_written { acts.len() } else { 0 });
+            ready(is_written)
+        };
+        unrecorded.flush(write).await;
+        assert_eq!(written.get(), 2 * PAGE_RECORDS + 1);
+    }
 }

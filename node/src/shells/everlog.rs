@@ -204,6 +204,7 @@ impl Application for Everlog {
             api: frontend.routes()?,
             http: frontend.http(),
             ui: frontend.ui(&assets)?.merge(console::routes(router.clone(), node.clone(), &frontend)),
+            flush: Box::pin(audit::flush(router.clone())),
             handlers: Handlers {
                 internal: Arc::new(Answers { router, node: node.clone() }),
                 forward: Arc::new(frontend.forwarded_routes()),
