@@ -55,6 +55,24 @@ fn a_port_that_is_not_the_peers_is_named() {
     assert!(!output.status.success() && said.contains("is not the peer port of a node"), "{said}");
 }
 
+/// A port that demands TLS looks at what a caller without it says, and closes the connection.
+#[test]
+fn an_operator_without_a_certificate_is_told_the_flags() {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
+    let address = listener.local_addr().expect("an address").to_string();
+    std::thread::spawn(move || {
+        for caller in listener.incoming() {
+            let _ = caller.map(|caller| caller.peek(&mut [0]));
+        }
+    });
+    for command in ["key create ci --role orders:read", "cluster status"] {
+        let output =
+            Command::new(EVERLOG).args(command.split(' ')).args(["--peer", &address]).output().expect("runs");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains("--tls-cert, --tls-key and --tls-ca"), "{said}");
+    }
+}
+
 /// As `head` does when it has seen enough.
 #[test]
 fn a_reader_that_goes_away_is_no_reason_to_panic() {

@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use everlog_proto::cluster as proto;
 use serde_json::json;
 
-use super::server::runtime;
+use super::{operator::explain, server::runtime};
 use crate::api::status::of_reject;
 use crate::consensus::peer;
 use crate::host::admin::status_json;
@@ -346,14 +346,12 @@ pub(super) async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
     let answer = answer.map_err(|_| anyhow::anyhow!("{address} does not answer"))?;
     // A node has an answer to this question, so whoever fails is none, or another port of one.
     let answer = answer.map_err(|status| {
-        let why = match status.message() {
-            "" => status.code().description(),
-            message => message,
-        };
+        let why = explain(&status);
+        let why = if why.is_empty() { status.code().description() } else { why.as_str() };
         match status.code() {
             tonic::Code::Unavailable => anyhow::anyhow!("{address} does not answer: {why}"),
             _ => anyhow::anyhow!(
-                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or wants another --tls-cert: {why}"
+                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or refuses you: {why}"
             ),
         }
     });
@@ -367,7 +365,7 @@ pub(super) async fn connect(
 }
 
 pub(super) fn plain(status: tonic::Status) -> anyhow::Error {
-    anyhow::anyhow!("{}", status.message())
+    anyhow::anyhow!("{}", explain(&status))
 }
 
 fn list(numbers: &[u64]) -> String {

@@ -20,7 +20,7 @@ use super::{
     client::{Backoff, PATIENCE, Server},
     cluster::connect,
     complain, cursor_file,
-    operator::AnyNode,
+    operator::{AnyNode, explain},
     runtime,
 };
 use crate::{
@@ -153,7 +153,7 @@ async fn send(mut node: AdminClient<Channel>, run: ImportedRun) -> Result<&'stat
     loop {
         let why = match node.ask(InternalMessage { payload: payload.clone() }).await {
             Err(status) if status.code() == tonic::Code::OutOfRange => bail!("its history is too large"),
-            Err(status) => status.message().to_owned(),
+            Err(status) => explain(&status),
             Ok(reply) => match NodeReply::decode(&reply.into_inner().payload) {
                 Ok(NodeReply::Imported { is_new }) => {
                     return Ok(if is_new { "imported" } else { "here already" });

@@ -1,6 +1,6 @@
 //! How a command for operators reaches the cluster.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::OnceLock};
 
 use clap::Args;
 
@@ -8,6 +8,9 @@ use crate::{
     base::{config, tls::Tls},
     consensus::peer,
 };
+
+/// What the operator can do about a connection that a node has closed. A port that demands TLS gives no reason.
+static TLS_ADVICE: OnceLock<&str> = OnceLock::new();
 
 #[derive(Debug, Args)]
 pub(super) struct AnyNode {
@@ -28,8 +31,11 @@ pub(super) struct AnyNode {
 impl AnyNode {
     /// Gets ready to call peer ports, and returns the address.
     pub(super) fn address(self) -> anyhow::Result<String> {
-        match (self.tls_cert, self.tls_key, self.tls_ca) {
-            (None, None, None) => {}
+        let advice = match (self.tls_cert, self.tls_key, self.tls_ca) {
+            (None, None, None) => {
+                "If the node demands TLS, give your certificate, its key and the nodes' authority with \
+                 --tls-cert, --tls-key and --tls-ca"
+            }
             (Some(certificate), Some(key), authority @ Some(_)) => {
                 let config = config::Tls {
                     mode: config::Mode::Required,
@@ -39,9 +45,22 @@ impl AnyNode {
                     names: Vec::new(),
                 };
                 peer::dial_with(Tls::new(Some(&config), "h2")?);
+                "The node may not accept the certificate in --tls-cert: its log says so then"
             }
             _ => anyhow::bail!("--tls-cert, --tls-key and --tls-ca go together"),
-        }
+        };
+        TLS_ADVICE.get_or_init(|| advice);
         Ok(self.peer)
     }
+}
+
+/// Why a call has failed: in the node's words, or in ours if the connection broke.
+pub(super) fn explain(status: &tonic::Status) -> String {
+    // Only a status that was made on this side has a source.
+    let Some(mut cause) = std::error::Error::source(status) else { return status.message().to_owned() };
+    while let Some(deeper) = cause.source() {
+        cause = deeper;
+    }
+    let advice = TLS_ADVICE.get().map(|advice| format!(". {advice}")).unwrap_or_default();
+    format!("the connection broke ({cause}){advice}")
 }
