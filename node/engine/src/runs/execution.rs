@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 
 use everlog_proto::api::{
     common::v1::Payload, enums::v1::WorkflowExecutionStatus,
-    history::v1::WorkflowExecutionStartedEventAttributes,
+    history::v1::WorkflowExecutionStartedEventAttributes, workflow::v1::ResetPointInfo,
 };
 use serde::{Deserialize, Serialize};
 
@@ -257,6 +257,15 @@ impl Execution {
             shown.insert("BinaryChecksums".into(), Proto(keywords(&checksums)));
         }
         shown
+    }
+
+    /// The reset points as descriptions show them. Those that the run has handed on expire with its history.
+    pub fn shown_reset_points(&self) -> Vec<ResetPointInfo> {
+        let until = self.retain_until.filter(|_| !self.new_run_id.is_empty()).map(Time::proto);
+        let points = self.builds.reset_points.iter();
+        points
+            .map(|point| ResetPointInfo { expire_time: point.expire_time.or(until), ..point.0.clone() })
+            .collect()
     }
 
     /// What clients and workers can pile up in the run's state.

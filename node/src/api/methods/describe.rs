@@ -142,9 +142,7 @@ fn info(state: &StateReply) -> WorkflowExecutionInfo {
         search_attributes: Some(SearchAttributes {
             indexed_fields: payloads(&execution.shown_search_attributes()),
         }),
-        auto_reset_points: Some(ResetPoints {
-            points: execution.builds.reset_points.iter().map(|point| point.0.clone()).collect(),
-        }),
+        auto_reset_points: Some(ResetPoints { points: execution.shown_reset_points() }),
         task_queue: execution.task_queue().to_owned(),
         first_run_id: start.first_execution_run_id.clone(),
         priority: start.priority.clone(),

@@ -135,7 +135,7 @@ def workflow_continues_as_new(t):
     """The next run has neither the update nor its callback."""
     accepted(t)
     later(t, then=[continue_as_new(t, backoff_start_interval={"seconds": 600})])
-    t.until_event("NEXUS_OPERATION_FAILED")
+    ends(t, "FAILED")
     t.note("callbacks of the next run", len(callbacks(t)))
 
 
@@ -144,7 +144,7 @@ def workflow_is_retried(t):
     """Nor has the next attempt."""
     accepted(t, retry_policy={"initial_interval": {"seconds": 600}})
     later(t, then=[fail_workflow("broken", "Broken")])
-    t.until_event("NEXUS_OPERATION_FAILED")
+    ends(t, "FAILED")
     t.note("callbacks of the next run", len(callbacks(t)))
 
 

@@ -22,7 +22,7 @@ use crate::{
     base::{
         codec::Proto,
         event::event_type,
-        time::{self, duration, proto_duration, set_duration},
+        time::{self, Time, duration, proto_duration, set_duration},
     },
     runs::{
         decide::{BadCommand, attributes, claim, command, retry, signal, start, terminate, time_skipping},
@@ -251,9 +251,9 @@ fn inherited(
 /// The points of earlier runs go when their histories do.
 fn reset_points(turn: &Turn<'_>) -> ResetPoints {
     let expire_time = Some((turn.now() + turn.stamp.limits.retention).proto());
-    let points = turn.execution.builds.reset_points.iter().map(|point| match point.expire_time {
-        Some(_) => point.0.clone(),
-        None => ResetPointInfo { expire_time, ..point.0.clone() },
+    let points = turn.execution.builds.reset_points.iter().filter_map(|point| match &point.expire_time {
+        Some(until) => (Time::from_proto(until) >= turn.now()).then(|| point.0.clone()),
+        None => Some(ResetPointInfo { expire_time, ..point.0.clone() }),
     });
     ResetPoints { points: points.collect() }
 }

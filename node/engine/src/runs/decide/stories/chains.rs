@@ -179,3 +179,19 @@ fn continue_as_new_fails_over_what_the_next_run_cannot_take() {
         assert!(story.end().contains("! InvalidArgument: UnhandledCommand"), "{between}, {command}");
     }
 }
+
+#[test]
+fn reset_points_expire_with_the_run_that_handed_them_on() {
+    let mut story = Story::new(Limits { retention: std::time::Duration::from_secs(60), ..Limits::default() });
+    let tell = |story: &mut Story, lines: &str| lines.split(';').for_each(|line| story.tell(line.trim()));
+    tell(&mut story, "start job; take job; finish job again");
+    let runs = story.tables.executions();
+    let until = runs.iter().find_map(|run| run.retain_until).unwrap().proto();
+    assert_eq!(runs.len(), 2);
+    for run in &runs {
+        assert_eq!(run.shown_reset_points()[0].expire_time, Some(until));
+    }
+    tell(&mut story, "wait 61s; take job; finish job again");
+    let last = story.tables.executions().into_iter().find(|run| run.is_running()).unwrap();
+    assert!(last.shown_reset_points().is_empty());
+}
