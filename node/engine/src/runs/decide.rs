@@ -33,7 +33,7 @@ pub mod workflow_task;
 #[cfg(test)]
 mod stories;
 
-use everlog_proto::api::enums::v1::{EventType, WorkflowTaskFailedCause};
+use everlog_proto::api::enums::v1::WorkflowTaskFailedCause;
 
 use crate::{
     base::{event, event::event_type, reject::Reject, token::TokenTask},
@@ -220,18 +220,13 @@ pub fn outgrown(turn: &Turn<'_>, before: &Before) -> Option<&'static str> {
         Fact::Flushed(_) => None,
     });
     let events = execution.history_length() + i64::from(started) - unseen.sum::<i64>();
-    let keeps_ends = !execution.nexus.update_ends.is_empty();
-    let grows_state = |fact: &Fact| match fact {
-        Fact::Record(
-            Record::ActivityHeartbeat { .. }
-            | Record::ActivityRetry { .. }
-            | Record::Buffered(_)
-            | Record::UpdateRejected { .. },
-        ) => true,
-        Fact::Event(fact) => {
-            keeps_ends && event_type(&fact.event) == EventType::WorkflowExecutionUpdateCompleted
-        }
-        _ => false,
+    let grows_state = |fact: &Fact| {
+        matches!(
+            fact,
+            Fact::Record(
+                Record::ActivityHeartbeat { .. } | Record::ActivityRetry { .. } | Record::Buffered(_)
+            )
+        )
     };
     if turn.facts.iter().any(grows_state) && execution.state_bytes() > limits.state_bytes_max {
         Some("Workflow mutable state size exceeds limit.")

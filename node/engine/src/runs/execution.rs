@@ -268,16 +268,14 @@ impl Execution {
             .collect()
     }
 
-    /// What clients and workers can pile up in the run's state.
+    /// What the run's state has beside what its history has: that is bounded with the history.
     pub fn state_bytes(&self) -> usize {
         use prost::Message;
         let activity = |activity: &Shared<Activity>| {
             let details = activity.heartbeat_details.as_ref().map_or(0, |details| details.0.encoded_len());
             details + activity.last_failure.as_ref().map_or(0, |failure| failure.0.encoded_len())
         };
-        self.activities.values().map(activity).sum::<usize>()
-            + self.buffered_bytes()
-            + self.nexus.callback_bytes()
+        self.activities.values().map(activity).sum::<usize>() + self.buffered_bytes()
     }
 
     pub fn buffered_bytes(&self) -> usize {

@@ -31,7 +31,7 @@ pub(super) fn check_room(turn: &Turn<'_>, more: &[Callback]) -> Result<(), Rejec
     }
     let bytes: usize = waiting.into_iter().chain(more).map(|it| it.encoded_len()).sum();
     let most = turn.stamp.limits.state_bytes_max;
-    if turn.execution.state_bytes() + bytes > most {
+    if turn.execution.state_bytes() + turn.execution.nexus.callback_bytes() + bytes > most {
         return Err(Reject::FailedPrecondition(format!(
             "cannot attach callbacks to a workflow whose state would exceed {most} bytes"
         )));

@@ -462,16 +462,14 @@ fn an_update_that_its_run_leaves_behind_fails_its_operation() {
 }
 
 #[test]
-fn callbacks_and_the_ends_that_wait_for_them_count_as_state() {
+fn a_callback_without_room_is_refused_and_none_ends_its_run() {
     let within =
         |state_bytes_max, story: &str| ends_with(story, Limits { state_bytes_max, ..Limits::default() });
     let told = within(50, "start pack \n send-update pack change for=order");
     assert!(told.contains("whose state would exceed 50 bytes"), "{told}");
     let result = "x".repeat(3_000);
     let story = format!("{ACCEPTED} signal pack go \n take pack \n finish pack respond=change,{result}");
-    assert!(within(5_000, &story).contains("NexusOperationCompleted"));
-    let told = within(2_000, &story);
-    assert!(told.contains("Workflow mutable state size exceeds limit."), "{told}");
+    assert!(within(2_000, &story).contains("NexusOperationCompleted"));
 }
 
 #[test]
