@@ -14,7 +14,7 @@ use tonic_health::ServingStatus;
 use tower::{Layer as _, Service as _};
 
 use super::connections::Connections;
-use super::edge::{Edge, Headers};
+use super::edge::Edge;
 use crate::base::{bounds::OPEN_REQUEST_BYTES_MAX, metrics::Health};
 use crate::consensus::peer::{
     CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
@@ -37,6 +37,15 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(20);
 const ASK_PEER_EVERY: Duration = Duration::from_secs(5);
 const ASK_PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Calls under way on one connection of a client; further ones wait in the client. Most calls are long polls, and
+/// those that wait behind them are the ones that would end them. So this is far above the library's 200.
+///
+/// The library closes a connection whose small unread frames exceed half of its window, at 256 bytes each.
+const CONNECTION_CALLS_MAX: u32 = 20_000;
+const _: () = assert!(CONNECTION_CALLS_MAX * 256 < CONNECTION_WINDOW_BYTES / 2);
+/// Calls that a client has cancelled before the node has seen them. With more it is taken for an attacker.
+const CANCELLED_UNSEEN_MAX: usize = 500;
+
 /// How gRPC is spoken on a port.
 pub(super) fn grpc(ask_every: Duration, ask_timeout: Duration) -> Builder<TokioExecutor> {
     let mut http = Builder::new(TokioExecutor::new()).http2_only();
@@ -44,6 +53,7 @@ pub(super) fn grpc(ask_every: Duration, ask_timeout: Duration) -> Builder<TokioE
         .timer(TokioTimer::new())
         .keep_alive_interval(ask_every)
         .keep_alive_timeout(ask_timeout)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(HEADERS_BYTES_MAX);
     http
 }
@@ -76,18 +86,25 @@ pub(super) async fn serve(
             tokio::time::sleep(HEALTH_EVERY).await;
         }
     });
-    let service = Unmark.layer(Edge { stopping, headers: Headers::default() }.layer(routes.prepare()));
+    let service = Unmark.layer(Edge::new(stopping).layer(routes.prepare()));
     let answer = move |request: http::Request<_>| service.clone().call(request.map(tonic::body::Body::new));
-    connections.serve(grpc(ASK_EVERY, ASK_TIMEOUT), answer, full, stop).await;
+    let mut http = grpc(ASK_EVERY, ASK_TIMEOUT);
+    http.http2()
+        .max_concurrent_streams(CONNECTION_CALLS_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_UNSEEN_MAX);
+    connections.serve(http, answer, full, stop).await;
     reporting.abort();
 }
 
 /// Serves the port where other nodes call, until `stop` becomes true.
 pub(super) async fn serve_peers(connections: Connections, routes: Routes, stop: watch::Receiver<bool>) {
     let mut http = grpc(ASK_PEER_EVERY, ASK_PEER_TIMEOUT);
+    // One connection carries consensus and the calls of all clients of a node, which has bounded them already.
     http.http2()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        .max_concurrent_streams(None)
+        .max_pending_accept_reset_streams(usize::MAX)
+        .max_local_error_reset_streams(None);
     let routes = routes.prepare();
     let answer = move |request: http::Request<_>| routes.clone().call(request.map(tonic::body::Body::new));
     connections.serve(http, answer, full, stop).await;

@@ -45,6 +45,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+use super::edge::OwnCalls;
 use crate::base::metrics::Metrics;
 use crate::base::risen;
 use crate::base::tls::{self, Remote, Stream, Tls};
@@ -302,8 +303,10 @@ where
         let Self { http, answer, places, mut stop, age, .. } = self;
         let welcome = Arc::new(());
         let remote = Remote { connection: Arc::downgrade(&welcome), ..remote };
+        let calls = OwnCalls::default();
         let answer = move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(remote.clone());
+            request.extensions_mut().insert(calls.clone());
             answer(request)
         };
         // Callers that came together do not all leave together.

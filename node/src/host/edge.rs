@@ -8,7 +8,8 @@
 //! A panic concerns the one call in which it happened, which ends with INTERNAL. What shards and groups do
 //! is done elsewhere: their panics end the node.
 //!
-//! Metadata is kept for as long as its call is under way, so what all calls bring has a bound.
+//! Metadata is kept for as long as its call is under way, so what all calls bring has a bound. So has their number:
+//! each connection has room for some, and all share the room for more.
 
 use std::{
     convert::Infallible,
@@ -38,14 +39,49 @@ const METADATA_BYTES_MAX: usize = 4 << 20;
 const METADATA_BYTES_USUAL: usize = 16 << 10;
 const METADATA_BYTES_MAX_OF_ALL: usize = 256 << 20;
 
+/// Calls that a connection may have under way whatever others do.
+const OWN_CALLS_MAX: usize = 200;
+/// Further calls of all connections together.
+const SHARED_CALLS_MAX: usize = 100_000;
+
 /// Calls whose empty answer says that there was nothing to do.
 const POLLS: [&str; 3] = ["PollWorkflowTaskQueue", "PollActivityTaskQueue", "PollNexusTaskQueue"];
 
 /// Sees to it that each call is answered.
 #[derive(Clone, Debug)]
 pub(super) struct Edge {
-    pub(super) stopping: watch::Receiver<bool>,
-    pub(super) headers: Headers,
+    stopping: watch::Receiver<bool>,
+    headers: Headers,
+    shared_calls: Arc<Semaphore>,
+}
+
+/// The room of one connection, which each of its requests carries.
+#[derive(Clone, Debug)]
+pub(super) struct OwnCalls(Arc<Semaphore>);
+
+impl Default for OwnCalls {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(OWN_CALLS_MAX)))
+    }
+}
+
+impl Edge {
+    pub(super) fn new(stopping: watch::Receiver<bool>) -> Self {
+        Self {
+            stopping,
+            headers: Headers::default(),
+            shared_calls: Arc::new(Semaphore::new(SHARED_CALLS_MAX)),
+        }
+    }
+
+    fn place_for<B>(&self, request: &http::Request<B>) -> Result<OwnedSemaphorePermit, String> {
+        let own = request.extensions().get::<OwnCalls>().map(|own| &own.0);
+        let place = own
+            .into_iter()
+            .chain([&self.shared_calls])
+            .find_map(|room| room.clone().try_acquire_owned().ok());
+        place.ok_or_else(|| "too many calls are under way at this node".to_owned())
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -107,9 +143,12 @@ where
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let is_poll = request.uri().path().rsplit('/').next().is_some_and(|method| POLLS.contains(&method));
-        let room = match self.edge.headers.admit(request.headers()) {
-            Ok(room) => room,
-            Err(why) => return Box::pin(ready(Ok(Status::resource_exhausted(why).into_http()))),
+        let (room, place) = match (self.edge.headers.admit(request.headers()), self.edge.place_for(&request))
+        {
+            (Ok(room), Ok(place)) => (room, place),
+            (Err(why), _) | (_, Err(why)) => {
+                return Box::pin(ready(Ok(Status::resource_exhausted(why).into_http())));
+            }
         };
         let mut stopping = self.edge.stopping.clone();
         // A poll that comes now would only come again at once.
@@ -122,11 +161,22 @@ where
                 tokio::time::sleep(if is_poll { POLLS_END_AFTER } else { CALLS_END_AFTER }).await;
             };
             tokio::select! {
-                answer = answer => answer.unwrap_or_else(|_| Ok(panicked())),
+                answer = answer => match answer {
+                    Ok(Ok(answer)) => Ok(answer.map(|body| holding(body, place))),
+                    Err(_) => Ok(panicked()),
+                },
                 () = over => Ok(if is_poll && !is_late { empty() } else { stopped() }),
             }
         })
     }
+}
+
+/// An answer may be a stream: its call keeps its place until it ends.
+fn holding(body: Body, place: OwnedSemaphorePermit) -> Body {
+    Body::new(body.map_err(move |status| {
+        let _ = &place;
+        status
+    }))
 }
 
 fn stopped() -> http::Response<Body> {
@@ -160,7 +210,7 @@ mod tests {
     async fn call(path: &str, stop_before: bool) -> http::Response<Body> {
         let (stop, stopping) = watch::channel(stop_before);
         let never = tower::service_fn(|_: http::Request<Body>| std::future::pending());
-        let mut service = Edge { stopping, headers: Headers::default() }.layer(never);
+        let mut service = Edge::new(stopping).layer(never);
         let request = http::Request::builder().uri(path).body(Body::empty()).expect("a request");
         let call = tokio::spawn(service.call(request));
         tokio::task::yield_now().await;
@@ -208,10 +258,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_connection_with_many_calls_leaves_others_their_own_room() {
+        let (_stop, stopping) = watch::channel(false);
+        let answers = tower::service_fn(|_: http::Request<Body>| ready(Ok(empty())));
+        let edge = Edge { shared_calls: Arc::new(Semaphore::new(10)), ..Edge::new(stopping) };
+        let mut service = edge.layer(answers);
+        let mut call = |own: &OwnCalls| {
+            let request = http::Request::builder().extension(own.clone()).body(Body::empty());
+            let answer = service.call(request.expect("a request")).now_or_never()?.ok();
+            answer.filter(|answer| !answer.headers().contains_key(Status::GRPC_STATUS))
+        };
+        let (greedy, other) = (OwnCalls::default(), OwnCalls::default());
+        let unread: Vec<_> = std::iter::from_fn(|| call(&greedy)).take(1_000).collect();
+        assert_eq!(unread.len(), OWN_CALLS_MAX + 10);
+        assert!(call(&other).is_some());
+        drop(unread);
+        assert!(call(&greedy).is_some());
+    }
+
+    #[tokio::test]
     async fn a_panic_is_an_answer_too() {
         let (_stop, stopping) = watch::channel(false);
         let panics = tower::service_fn(|_: http::Request<Body>| async { panic!("as it is meant to") });
-        let mut service = Edge { stopping, headers: Headers::default() }.layer(panics);
+        let mut service = Edge::new(stopping).layer(panics);
         let response = service.call(http::Request::new(Body::empty())).await.expect("an answer");
         assert_eq!(response.headers()[&Status::GRPC_STATUS], "13");
     }

@@ -76,6 +76,8 @@ pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
+        // Each late answer to a cancelled call counts as one, for as long as the connection lives.
+        .http2_max_local_error_reset_streams(None)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }

@@ -1,0 +1,74 @@
+//! Polls that wait hold up no other call: not on a client's connection, nor on that between two nodes.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use everlog_cluster_tests::{
+    api::{Api, Client, NAMESPACE, with_deadline},
+    cluster::Cluster,
+};
+use everlog_proto::api::{
+    enums::v1::TaskQueueType,
+    taskqueue::v1::TaskQueue,
+    workflowservice::v1::{DescribeTaskQueueRequest, PollActivityTaskQueueRequest},
+};
+use tokio::task::JoinSet;
+
+/// Through each node, for one queue. HTTP/2 libraries carry 100 to 200 calls at once, unless they are told otherwise.
+const POLLS: usize = 300;
+const POLL_TIMEOUT: Duration = Duration::from_secs(70);
+/// Shorter than a poll, so none makes room for another.
+const PATIENCE: Duration = Duration::from_secs(35);
+
+/// The leaderships of a new cluster move meanwhile, so the polls have to follow their queue as well.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_reach_their_queue_and_other_calls_pass_them() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let api = cluster.api()?;
+    let (mut workers, all) = (JoinSet::new(), POLLS * api.nodes());
+    for worker in 0..all {
+        workers.spawn(keep_polling(api.clone(), worker));
+    }
+    cluster.wait_spread().await?;
+    let deadline = Instant::now() + PATIENCE;
+    for node in 0..api.nodes() {
+        loop {
+            let seen = pollers(&api, node, deadline).await.context("a call waits behind polls")?;
+            if seen == all {
+                break;
+            }
+            ensure!(Instant::now() < deadline, "the queue has {seen} of {all} pollers");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+    workers.shutdown().await;
+    cluster.passed()
+}
+
+fn queue() -> Option<TaskQueue> {
+    Some(TaskQueue { name: "crowded".into(), ..Default::default() })
+}
+
+async fn keep_polling(api: Api, worker: usize) {
+    let request = PollActivityTaskQueueRequest {
+        namespace: NAMESPACE.into(),
+        task_queue: queue(),
+        identity: format!("worker-{worker}"),
+        ..Default::default()
+    };
+    loop {
+        let _ = api.node(worker).poll_activity_task_queue(with_deadline(request.clone(), POLL_TIMEOUT)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn pollers(api: &Api, node: usize, deadline: Instant) -> Result<usize> {
+    let request = &DescribeTaskQueueRequest {
+        namespace: NAMESPACE.into(),
+        task_queue: queue(),
+        task_queue_type: TaskQueueType::Activity.into(),
+        ..Default::default()
+    };
+    let describe = |mut node: Client| async move { node.describe_task_queue(request.clone()).await };
+    Ok(api.read(node, deadline, describe).await?.pollers.len())
+}
