@@ -339,7 +339,7 @@ async fn follow_leaders(
 ) {
     while leadership.changed().await.is_ok() {
         leadership.borrow_and_update();
-        queues.moved();
+        queues.moved().await;
         for shard in &shards {
             shard.queues_moved();
         }

@@ -230,8 +230,8 @@ impl QueuesHandle {
     }
 
     /// Queues may have another home now.
-    pub fn moved(&self) {
-        let _ = self.local.inbox.try_send(Message::Moved);
+    pub async fn moved(&self) {
+        let _ = self.local.inbox.send(Message::Moved).await;
     }
 
     /// Returns when the task of the queues is gone, which it is on a stop, or after a panic.
@@ -338,7 +338,7 @@ impl Shell {
             },
             Message::Poll { key, poller, reply } => {
                 self.polls.insert(poller.id, reply);
-                self.queues.poll(now, &key, poller);
+                self.poll(now, &key, poller);
             }
             Message::CancelPoll { id } => {
                 self.polls.remove(&id);
@@ -368,7 +368,7 @@ impl Shell {
             Message::Gone { matched } => {
                 self.queues.match_failed(now, &matched.queue, &matched.task.key);
                 if self.polls.contains_key(&matched.poller.id) {
-                    self.queues.poll(now, &matched.queue, matched.poller);
+                    self.poll(now, &matched.queue, matched.poller);
                 }
             }
             Message::WorkersAbsent { key } => self.queues.workers_absent(now, &key),
@@ -396,6 +396,16 @@ impl Shell {
                 self.queues.close_where(now, |_| true);
                 self.nexus.forget_where(|_| true);
             }
+        }
+    }
+
+    /// The queue may have moved while the poll was on its way, or away with a task that it did not get. Then it ends
+    /// like those that waited: no task would come for it here.
+    fn poll(&mut self, now: Time, key: &QueueKey, poller: Poller) {
+        if self.router.queue_home(key) == Some(self.router.me()) {
+            self.queues.poll(now, key, poller);
+        } else {
+            self.answer(poller.id, Polled::Empty);
         }
     }
 
@@ -458,11 +468,16 @@ impl Shell {
                 let waited = router.clock().time().since(matched.task.queued_at);
                 router.work_metrics().task_started(matched.queue.kind, waited);
             }
+            // The task may be owed still, and its next offer minutes away.
+            let unanswered = taken.is_err().then(|| matched.task.key.run.clone());
             let message = match taken {
                 Ok(Some(task)) => Message::Taken { matched: Box::new(matched), task: Box::new(task) },
                 Ok(None) | Err(_) => Message::Gone { matched: Box::new(matched) },
             };
             let _ = back.send(message).await;
+            if let Some(run) = unanswered {
+                ask_for_offer(&router, &run).await;
+            }
         });
     }
 
@@ -593,16 +608,18 @@ async fn refused(router: &Router, key: &TaskKey, reason: Refusal) {
     }
     let workflow = &key.run.workflow;
     let shard = router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
-    let Some(request) = key.refused(reason) else {
-        let offered_again = NodeMessage::OfferRefused { run: key.run.clone() };
-        if messages::send(router, shard, offered_again).await.is_err() {
-            // Nobody leads the shard, as far as is known here. It may be this node all the same.
-            router.offer_refused(&key.run);
-        }
-        return;
-    };
+    let Some(request) = key.refused(reason) else { return ask_for_offer(router, &key.run).await };
     if let Some(message) = NodeMessage::take((workflow.clone(), request).into()) {
         // If the shard does not hear of it, the task times out on the sticky queue instead.
         let _ = messages::send(router, shard, message).await;
+    }
+}
+
+/// The shard of a run offers its tasks again soon.
+async fn ask_for_offer(router: &Router, run: &RunKey) {
+    let shard = router.shard_of_slot(run.workflow.slot());
+    if messages::send(router, shard, NodeMessage::OfferRefused { run: run.clone() }).await.is_err() {
+        // Nobody leads the shard, as far as is known here. It may be this node all the same.
+        router.offer_refused(run);
     }
 }
