@@ -40,7 +40,7 @@ use checks::dynamic_config::{ApiLimits, DynamicConfig};
 use checks::{quota::Quotas, rate::RateLimits};
 use everlog_engine::base::access::Role;
 use everlog_proto::PUBLIC_DESCRIPTORS;
-use grpc::held::HeldBytes;
+use grpc::held::{HeldBytes, Turns};
 use grpc::service::{
     EVENT_SERVICE, EventApi, OPERATOR_SERVICE, OperatorApi, TEST_SERVICE, TestApi, WORKFLOW_SERVICE,
     WorkflowApi,
@@ -77,6 +77,7 @@ pub struct Shared {
     pub quotas: Quotas,
     pub authenticator: Option<Authenticator>,
     pub held: HeldBytes,
+    pub turns: Turns,
 }
 
 impl Shared {
@@ -133,6 +134,7 @@ impl Frontend {
                 rates,
                 quotas: Quotas::default(),
                 held,
+                turns: Turns::default(),
                 authenticator,
             }),
         }

@@ -190,6 +190,7 @@ impl Fake {
     pub(super) fn serve_with(self, dynamic: DynamicConfig) -> Server {
         let fake = Arc::new(self);
         let shared = Shared {
+            turns: Default::default(),
             backend: fake.clone(),
             dynamic: Arc::new(dynamic),
             observer: Arc::new(NoObserver),

@@ -190,8 +190,10 @@ async fn handled(
     client: Option<Remote>,
 ) -> Answer {
     nesting::check(method.path, &message)?;
+    // A forwarded call has had its turn.
+    let bytes = if client.is_some() { message.len() } else { 0 };
     let call = Call {
-        shared,
+        shared: shared.clone(),
         operation: method.operation,
         path: method.path,
         message,
@@ -203,7 +205,7 @@ async fn handled(
         forwarded: client.is_none(),
         connection: client.map(|client| client.connection),
     };
-    let answer = traces::call(method.path, headers, (method.run)(call));
+    let answer = traces::call(method.path, headers, shared.turns.handle(bytes, (method.run)(call)));
     match deadline {
         Some(deadline) => timeout_at(deadline, answer).await.unwrap_or_else(|_| Err(deadline_exceeded())),
         None => answer.await,
