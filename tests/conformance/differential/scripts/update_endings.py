@@ -380,11 +380,13 @@ def too_many_at_once(t):
 def too_much_at_once(t):
     """Twenty megabytes may be under way."""
     resting(t)
+    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    t.signal()
 
     def large(name, size):
         body = update_body(name)
         body["input"]["args"] = payloads("x" * size)
-        return t.update(name, request=body, stage="ACCEPTED", timeout=5)
+        return t.update(name, request=body, stage="ACCEPTED")
 
     for number in range(5):
         large(f"u{number}", 3_900_000)
