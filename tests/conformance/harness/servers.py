@@ -20,8 +20,6 @@ import time
 from harness import wire
 
 START_SECONDS_MAX = 60
-# A new cluster spreads its leaderships in this time. Cases do not wait for a task that a move has delayed.
-SPREAD_SECONDS = 15
 STOP_SECONDS_MAX = 30
 
 # The judge's rate limits would make the suite's speed a test result, its four
@@ -111,8 +109,6 @@ class Server:
                 if time.monotonic() > deadline:
                     sys.exit(f"{self.name} at {address} is not ready:\n{self.tail()}")
                 time.sleep(0.1)
-        if self.command and len(self.addresses) > 1:
-            time.sleep(SPREAD_SECONDS)
 
     def stop(self):
         if self.process and self.process.poll() is None:
