@@ -21,6 +21,8 @@ POLL_EVERY_SECONDS = 0.05
 CHAIN_RUNS_MAX = 20
 # Seconds of a timer, time-out or back-off that must outlast the next few calls, even if the machine stalls.
 AMPLE = 3
+# The time-out of a workflow task that is held over many calls, or over large or slow ones: the longest there is.
+PATIENT = {"seconds": 120}
 SETTLE_ROUNDS = 5
 SETTLE_ROUND_SECONDS = 0.1
 STAGE = "UPDATE_WORKFLOW_EXECUTION_LIFECYCLE_STAGE_"
@@ -424,16 +426,15 @@ class Case:
 
     def until_admitted(self, update_id="u", workflow_id=None):
         """Waits until the server knows an update, unrecorded."""
-        execution = {"workflow_id": self.named(workflow_id)}
-        reference = {"workflow_execution": execution, "update_id": update_id}
+        return self.until(lambda: self.known_update(update_id, workflow_id), f"update {update_id}")
 
-        def known():
-            try:
-                return self.quiet("PollWorkflowExecutionUpdate", update_ref=reference)
-            except wire.Failure:
-                return None
-
-        return self.until(known, f"update {update_id}")
+    def known_update(self, update_id="u", workflow_id=None):
+        """How far an update is, or None if the server does not know it; unrecorded."""
+        reference = {"workflow_execution": {"workflow_id": self.named(workflow_id)}, "update_id": update_id}
+        try:
+            return self.quiet("PollWorkflowExecutionUpdate", update_ref=reference)
+        except wire.Failure:
+            return None
 
     def update_with_start(self, update_id="u", name="change", workflow_id=None, stage="COMPLETED", **fields):
         """Begins an update that starts its workflow if there is none; fields are of the start."""

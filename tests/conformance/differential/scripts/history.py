@@ -2,7 +2,7 @@
 
 from harness import wire
 
-from ..case import script
+from ..case import PATIENT, script
 from ..commands import complete_workflow, continue_as_new, fail_workflow, record_marker, start_timer
 
 CLOSE_EVENT = "HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT"
@@ -33,7 +33,7 @@ def backwards_while_running(t):
 @script(seconds=3, heavy=True)
 def pages_of_a_task(t):
     """A task's history that is too long for one answer is continued with the token that came with it."""
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     task = t.quiet_poll()
     for batch in range(6):
         markers = [record_marker(f"{batch}-{n}") for n in range(100)]

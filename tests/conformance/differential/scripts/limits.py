@@ -1,6 +1,6 @@
 """Sizes: what is just allowed, and what happens one byte beyond."""
 
-from ..case import script
+from ..case import PATIENT, script
 from ..commands import (
     command,
     complete_workflow,
@@ -140,7 +140,7 @@ def message(t):
 @script(seconds=4, heavy=True)
 def many_events(t):
     """From 4,096 events on a workflow task suggests to continue as new."""
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     t.quiet_step(*(record_marker(str(number)) for number in range(4080)))
     for _ in range(2):
         t.signal()
@@ -156,7 +156,7 @@ def many_events(t):
 @script(seconds=2, heavy=True)
 def large_history(t):
     """From 4 MiB on too."""
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     for _ in range(5):
         t.signal(input=blob(1 << 20))
     task = t.quiet_poll()
@@ -168,7 +168,7 @@ def large_history(t):
 @script(seconds=8, heavy=True)
 def pending_activities(t):
     """A workflow has at most 2,000 activities pending."""
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     t.complete(t.poll(), *(schedule_activity(t, str(number)) for number in range(2001)))
     t.signal()
     t.step(complete_workflow())

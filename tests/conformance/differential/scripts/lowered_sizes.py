@@ -104,11 +104,15 @@ def of_updates_that_wait(t):
     def refused(size):
         first = t.update("first", request=body(900))
         t.until_admitted("first")
-        second = t.send("UpdateWorkflowExecution", t.request("UpdateWorkflowExecution", asked(t, size)), 0.7, None)
-        try:
-            wire.finish(second)
-        except wire.Failure as failure:
-            answer = failure.code
+        second = t.update("second", request=body(size, "second"))
+        t.until(lambda: second.future.done() or t.known_update("second"), "the refusal or the admission")
+        answer = None
+        if second.future.done():
+            try:
+                wire.finish(second.future)
+            except wire.Failure as failure:
+                answer = failure.code
+        second.cancel()
         t.quiet("TerminateWorkflowExecution", workflow_execution={"workflow_id": t.id})
         first.future.cancel()
         t.quiet("StartWorkflowExecution", **fresh(t))
@@ -133,10 +137,6 @@ def body(size, name="first"):
         "meta": {"update_id": name, "identity": "tester"},
         "input": {"name": "change", "args": payloads_of(size)},
     }
-
-
-def asked(t, size):
-    return t.update_request("second", "change", None, "", "COMPLETED", {"request": body(size, "second")})
 
 
 @script(lowered=True, seconds=4)

@@ -4,7 +4,7 @@ The real server's schedules are workflows, so what a patch or an update did is v
 scripts wait for it, and the other server has to be no slower.
 """
 
-from ..case import script
+from ..case import PATIENT, script
 from ..commands import (
     cancel_workflow,
     complete_workflow,
@@ -413,7 +413,7 @@ def triggered(t):
 @script(seconds=2)
 def overlaps(t):
     """Skipped, buffered, started all the same: by the policy of each trigger."""
-    create(t)
+    create(t, action_fields={"workflow_task_timeout": PATIENT})
     trigger(t, at=SUNDAY)
     first = t.poll()
     until(t, actions(1), "the first action")

@@ -1,6 +1,6 @@
 """Signals: where they land in the history, and when they are refused."""
 
-from ..case import AMPLE, script
+from ..case import AMPLE, PATIENT, script
 from ..commands import complete_workflow, continue_as_new, payloads, record_marker, seconds, start_timer
 
 
@@ -119,7 +119,7 @@ def to_a_closed_run_by_its_id(t):
 @script
 def many_behind_one_task(t):
     """Signals keep the order in which they were accepted."""
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     task = t.poll()
     for number in range(20):
         t.signal("go", number)
@@ -130,7 +130,7 @@ def many_behind_one_task(t):
 @script
 def over_the_buffer_limit(t):
     """Beyond 100 buffered events the started task is failed and the buffer is written; the signals are OK."""
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     task = t.poll()
     for number in range(101):
         t.signal("go", number)

@@ -45,7 +45,7 @@ def timeouts_are_filled_in(t):
     """The run time-out is cut to the execution time-out, the task time-out to the run time-out and to 120 s."""
     t.start(t.other("execution"), workflow_execution_timeout=seconds(50))
     t.start(t.other("both"), workflow_execution_timeout=seconds(50), workflow_run_timeout=seconds(90))
-    t.start(t.other("short"), workflow_run_timeout=seconds(5), workflow_task_timeout=seconds(8))
+    t.start(t.other("short"), workflow_run_timeout=seconds(40), workflow_task_timeout=seconds(80))
     t.start(t.other("long"), workflow_task_timeout=seconds(500))
     t.start(t.other("zero"), workflow_task_timeout=seconds(0), workflow_run_timeout=seconds(0))
     t.describe(t.other("execution"))

@@ -35,9 +35,10 @@ def accepted_and_abandoned(t):
     resting(t)
     accepted = t.update(stage="ACCEPTED")
     update = t.update()
+    task = t.poll()
     t.settle()
     m = accept()
-    t.complete(t.poll(), at(m), complete_workflow(), messages=[m])
+    t.complete(task, at(m), complete_workflow(), messages=[m])
     accepted.join()
     update.join()
     t.poll_update().join()
@@ -361,9 +362,11 @@ def too_large(t):
 def too_many_at_once(t):
     """Ten may be under way."""
     resting(t)
+    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    t.signal()
     updates = []
     for number in range(10):
-        updates.append(t.update(f"u{number}"))
+        updates.append(t.update(f"u{number}", timeout=40))
         t.until_admitted(f"u{number}")
     t.update("one-too-many").join()
     t.update("u3", stage="ACCEPTED", timeout=1).join()

@@ -83,6 +83,8 @@ def without_a_policy(t):
 def of_an_update_under_way(t):
     """The same update again: nothing is started, whatever the policy."""
     resting(t)
+    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    t.signal()
     update = t.update()
     t.until_admitted()
     call = t.update_with_start(stage="ACCEPTED", **FAIL)
@@ -166,6 +168,8 @@ def failing_task(t):
 def too_many_updates(t):
     """The update is refused: nothing was done."""
     resting(t)
+    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    t.signal()
     for number in range(10):
         t.update(f"u{number}", stage="ACCEPTED")
         t.until_admitted(f"u{number}")

@@ -1,6 +1,6 @@
 """Which version of a worker runs what: pinned workflows, those that move on, activities, children."""
 
-from ..case import script
+from ..case import PATIENT, script
 from ..commands import complete_workflow, continue_as_new, fail_workflow, schedule_activity, start_child
 from .deployments import UNVERSIONED, name_of, options, version, worker
 
@@ -8,8 +8,6 @@ PINNED = "VERSIONING_BEHAVIOR_PINNED"
 AUTO_UPGRADE = "VERSIONING_BEHAVIOR_AUTO_UPGRADE"
 # A run that is younger is continued with a delay.
 OLD_ENOUGH_SECONDS = 1.1
-# For tasks that are held while the judge changes a deployment, which may take it long.
-PATIENT = {"seconds": 60}
 
 
 def take(t, build_id, queue=None, timeout=15, **fields):
@@ -181,7 +179,7 @@ def children(t):
     worker(t, "1", queue=t.queue_of("child"))
     worker(t, "2")
     set_current(t, "1")
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     task = take(t, "1")
     set_current(t, "2")
     done(t, task, "1", start_child(t))
@@ -282,7 +280,7 @@ def continued_with_another_behavior(t):
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     task = take(t, "1")
     set_current(t, "2")
     t.sleep(OLD_ENOUGH_SECONDS)
@@ -304,7 +302,7 @@ def continued_on_the_ramping_version(t):
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     task = take(t, "1")
     t.call("SetWorkerDeploymentRampingVersion", deployment_name=name_of(t), build_id="2", percentage=0)
 
