@@ -470,12 +470,12 @@ impl Peers {
         }
     }
 
-    /// The channel to a node and the request made ready for it, for the snapshot transfer.
+    /// A connection for one snapshot. Pieces that wait for a slow disk would fill the window of the common one.
     pub(crate) fn snapshot_client(
         &self,
         node: u64,
     ) -> Result<proto::peer_client::PeerClient<tonic::transport::Channel>, Error> {
-        Ok(connection::peer_client(self.peer(node)?.channel.clone()))
+        Ok(connection::peer_client(connection::channel(&self.peer(node)?.address)?))
     }
 
     /// Writes on a request whom it is meant for.

@@ -24,8 +24,7 @@ const OPERATOR_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A silent connection is asked so often whether it is still there, and given up if it says nothing.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How much may be on its way to a reader that has not taken it, for one stream and for all. A snapshot
-/// fills its own stream's window and leaves room for the others.
+/// How much may be on its way to a reader that has not taken it, for one stream and for all.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Largest metadata that is read with a call or an answer, by clients' callers and by nodes. One call with more ends

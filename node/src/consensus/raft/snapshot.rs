@@ -1,4 +1,4 @@
-//! A snapshot on its way: one stream of pieces, beside the stream of the other messages.
+//! A snapshot on its way: one stream of pieces, on a connection of its own.
 //!
 //! The file is read and written on threads that may block, a few pieces ahead of the network. The
 //! receiver installs nothing before it has the whole file, synced and checked; a transfer that breaks
