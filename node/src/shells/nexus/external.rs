@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     net::ToSocketAddrs as _,
-    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
+    sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 
@@ -57,7 +57,9 @@ const IDLE_CONNECTIONS_MAX: usize = 8;
 /// One destination gets this part of the room, so that a silent one leaves room for the others.
 const DESTINATION_PART: usize = 4;
 /// Each look-up of a name holds one of the threads that also read the tables.
-static LOOK_UPS: Semaphore = Semaphore::const_new(64);
+const LOOK_UPS_MAX: usize = 64;
+static LOOK_UPS: Semaphore = Semaphore::const_new(LOOK_UPS_MAX);
+static LOOK_UPS_OF_NAME: LazyLock<Shares> = LazyLock::new(|| Shares::of_room(LOOK_UPS_MAX));
 
 pub struct External {
     dynamic: Arc<DynamicConfig>,
@@ -65,8 +67,35 @@ pub struct External {
     clients: [[OnceLock<Client>; 2]; 2],
     /// Connections must not take the files that the log needs.
     room: Semaphore,
-    /// By scheme, host and port. A share lives while a request has a place in it, or waits for one.
-    shares: Mutex<HashMap<String, Weak<Semaphore>>>,
+    /// By scheme, host and port.
+    shares: Shares,
+}
+
+/// Equal parts of some room, by name. A share lives while somebody has a place in it, or waits for one.
+struct Shares {
+    places: usize,
+    by_name: Mutex<HashMap<String, Weak<Semaphore>>>,
+}
+
+impl Shares {
+    fn of_room(places: usize) -> Shares {
+        Shares { places: places.div_ceil(DESTINATION_PART), by_name: Mutex::default() }
+    }
+
+    fn of(&self, name: String) -> Arc<Semaphore> {
+        let mut shares = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(share) = shares.get(&name).and_then(Weak::upgrade) {
+            return share;
+        }
+        if shares.len() == shares.capacity() {
+            shares.retain(|_, share| share.strong_count() > 0);
+            let in_use = shares.len();
+            shares.reserve(in_use);
+        }
+        let share = Arc::new(Semaphore::new(self.places));
+        shares.insert(name, Arc::downgrade(&share));
+        share
+    }
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -81,7 +110,8 @@ struct Resolver;
 impl dns::Resolve for Resolver {
     fn resolve(&self, name: dns::Name) -> dns::Resolving {
         Box::pin(async move {
-            let turn = LOOK_UPS.acquire().await?;
+            let share = LOOK_UPS_OF_NAME.of(name.as_str().to_owned());
+            let turn = (share.acquire_owned().await?, LOOK_UPS.acquire().await?);
             let found = tokio::task::spawn_blocking(move || {
                 let _turn = turn;
                 (name.as_str(), 0).to_socket_addrs()
@@ -115,8 +145,13 @@ fn lasting(message: impl Into<String>) -> Fault {
 
 impl External {
     pub fn new(dynamic: Arc<DynamicConfig>) -> External {
-        let room = Semaphore::new(files::outgoing_max());
-        External { dynamic, clients: Default::default(), room, shares: Mutex::default() }
+        let places = files::outgoing_max();
+        External {
+            dynamic,
+            clients: Default::default(),
+            room: Semaphore::new(places),
+            shares: Shares::of_room(places),
+        }
     }
 
     /// Starts or cancels an operation at the endpoint with this URL.
@@ -250,19 +285,7 @@ impl External {
     }
 
     fn share(&self, url: &Url) -> Arc<Semaphore> {
-        let destination = url.origin().ascii_serialization();
-        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(share) = shares.get(&destination).and_then(Weak::upgrade) {
-            return share;
-        }
-        if shares.len() == shares.capacity() {
-            shares.retain(|_, share| share.strong_count() > 0);
-            let in_use = shares.len();
-            shares.reserve(in_use);
-        }
-        let share = Arc::new(Semaphore::new(files::outgoing_max().div_ceil(DESTINATION_PART)));
-        shares.insert(destination, Arc::downgrade(&share));
-        share
+        self.shares.of(url.origin().ascii_serialization())
     }
 
     fn client(&self, receiver: Receiver, has_tls: bool) -> reqwest::Result<&Client> {
@@ -479,6 +502,6 @@ mod tests {
         for host in 0..1000 {
             drop(external.share(&Url::parse(&format!("http://host{host}/")).unwrap()));
         }
-        assert!(external.shares.lock().unwrap().len() < 100);
+        assert!(external.shares.by_name.lock().unwrap().len() < 100);
     }
 }
