@@ -282,6 +282,8 @@ impl Node {
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
+            // Each late answer to a cancelled call counts as one, for as long as the connection lives.
+            .http2_max_local_error_reset_streams(None)
             .user_agent(format!("{SDK_NAME}/{SDK_VERSION}"))
             .map_err(|error| bad(error.to_string()))?;
         let endpoint = if url.starts_with("https://") { secure(endpoint, tls, bad)? } else { endpoint };

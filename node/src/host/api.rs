@@ -45,6 +45,8 @@ const CONNECTION_CALLS_MAX: u32 = 20_000;
 const _: () = assert!(CONNECTION_CALLS_MAX * 256 < CONNECTION_WINDOW_BYTES / 2);
 /// Calls that a client has cancelled before the node has seen them. With more it is taken for an attacker.
 const CANCELLED_UNSEEN_MAX: usize = 500;
+/// Frames for calls that were refused already, in the life of a connection. With more it is closed.
+const LATE_FRAMES_MAX: usize = 20_000;
 
 /// How gRPC is spoken on a port.
 pub(super) fn grpc(ask_every: Duration, ask_timeout: Duration) -> Builder<TokioExecutor> {
@@ -91,7 +93,8 @@ pub(super) async fn serve(
     let mut http = grpc(ASK_EVERY, ASK_TIMEOUT);
     http.http2()
         .max_concurrent_streams(CONNECTION_CALLS_MAX)
-        .max_pending_accept_reset_streams(CANCELLED_UNSEEN_MAX);
+        .max_pending_accept_reset_streams(CANCELLED_UNSEEN_MAX)
+        .max_local_error_reset_streams(LATE_FRAMES_MAX);
     connections.serve(http, answer, full, stop).await;
     reporting.abort();
 }
