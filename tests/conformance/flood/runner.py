@@ -29,29 +29,41 @@ def run(_judge, _subject, options, report):
         site.open(1)
         node, key = site.nodes[0], site.key("flood", "default:write")
         caller = site.caller(key)
-        calm_until, before = time.monotonic() + CALM_SECONDS, megabytes(node)
-        calm = p99_millis(caller, lambda: time.monotonic() < calm_until)
+        calm(caller)  # The first calls of a node are slower.
+        before = megabytes(node)
         for port, attack in ((port, it) for port, attacks in ATTACKS.items() for it in attacks):
             name, begun = f"flood/{port}.{attack}", time.monotonic()
             if selected(name, options.only):
+                usual = calm(caller)
                 command = (sys.executable, "-m", "flood.attacks", attack, getattr(node, port), site.ca, key)
                 attacker = site.spawn("attacker", *command)
-                p99 = p99_millis(caller, lambda: attacker.poll() is None)
+                times = starts(caller, lambda: attacker.poll() is None)
                 complaint = site.tails() if attacker.returncode else ""
-                shown = f"p99 of a start {p99:.1f} ms, {p99 / calm:.1f} times the calm {calm:.1f} ms; {megabytes(node)} MB"
+                shown = f"{len(times)} starts: p99 {p99(times):.1f} ms, calm {p99(usual):.1f} ms; {megabytes(node)} MB"
                 report.add(Result(name, time.monotonic() - begun, complaint, shown))
         time.sleep(REST_SECONDS)
         print(f"memory: {before} MB before, {megabytes(node)} MB after {REST_SECONDS} s of rest")
 
 
-def p99_millis(caller, goes_on):
+def starts(caller, goes_on):
+    """The milliseconds that each took."""
     times = []
     while goes_on():
         begun = time.monotonic()
-        caller.start(str(uuid.uuid4()))
-        times.append(time.monotonic() - begun)
+        # A workflow that sleeps takes no memory of the node.
+        caller.start(str(uuid.uuid4()), workflow_start_delay={"seconds": 86_400})
+        times.append(1000 * (time.monotonic() - begun))
         time.sleep(PAUSE_SECONDS)
-    return 1000 * sorted(times)[len(times) * 99 // 100]
+    return times
+
+
+def calm(caller):
+    until = time.monotonic() + CALM_SECONDS
+    return starts(caller, lambda: time.monotonic() < until)
+
+
+def p99(times):
+    return sorted(times)[len(times) * 99 // 100]
 
 
 def megabytes(node):
