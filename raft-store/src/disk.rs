@@ -21,6 +21,9 @@ pub(crate) mod encrypted;
 pub mod sim;
 pub(crate) mod watched;
 
+/// A long write in the background is synced as it goes. The log shares the disk, and waits for one such piece at most.
+pub(crate) const SYNC_EVERY_BYTES: u64 = 1 << 20;
+
 /// Held for as long as nobody else may use the folder.
 pub type Lock = Box<dyn Any + Send + Sync>;
 

@@ -26,7 +26,10 @@ pub(crate) use filter::KeyHash;
 use filter::{Filter, Hashes};
 
 use super::{KeyRange, Mark, Marks, Value, Write, scan::Sought};
-use crate::{Error, disk::DiskFile};
+use crate::{
+    Error,
+    disk::{DiskFile, SYNC_EVERY_BYTES},
+};
 
 const MAGIC: &[u8; 8] = b"EVERSST1";
 const END_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
@@ -35,8 +38,6 @@ const BLOCK_HEADER_BYTES: usize = 8;
 const BLOCK_BYTES: usize = 8 << 10;
 /// Blocks are written to the file in pieces of about this size.
 const PIECE_BYTES: usize = 1 << 20;
-/// A long write is synced as it goes, so that the log never waits for all of it.
-const SYNC_EVERY_BYTES: u64 = 8 << 20;
 /// A filter ends with the block in which it has so many hashes.
 const FILTER_HASHES: usize = 1 << 16;
 

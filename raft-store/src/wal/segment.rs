@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use crate::{
-    disk::{Disk, DiskFile},
+    disk::{Disk, DiskFile, SYNC_EVERY_BYTES},
     planted::{self, Bug},
 };
 
@@ -69,9 +69,16 @@ pub(crate) fn create(disk: &dyn Disk, number: u64, bytes: u64) -> io::Result<Seg
 fn fill(disk: &dyn Disk, name: &str, number: u64, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
     let file = disk.open(name)?;
     file.write_at(0, &header(number))?;
-    file.preallocate(HEADER_BYTES, bytes)?;
-    file.sync_data()?;
-    Ok(file)
+    let mut filled = HEADER_BYTES;
+    loop {
+        let end = bytes.min(filled + SYNC_EVERY_BYTES);
+        file.preallocate(filled, end)?;
+        file.sync_data()?;
+        if end == bytes {
+            return Ok(file);
+        }
+        filled = end;
+    }
 }
 
 fn header(number: u64) -> Vec<u8> {
