@@ -1,71 +1,120 @@
-"""Makes each attack while one caller starts workflows. A case fails if a start does; times are only printed."""
+"""Makes each attack while one caller starts workflows, and new callers connect.
 
+A case fails if a start does, or a new caller finds no place. Times and memory are only printed. A second node, the control,
+gets the same starts and no attack: it shows what the machine and the starts themselves account for.
+"""
+
+import concurrent.futures
 import pathlib
 import re
 import sys
 import time
 import uuid
 
-from harness import cargo
+from harness import cargo, wire
+from harness.cluster import WAIT_SECONDS_MAX
 from harness.report import Result, selected
 from security.site import Site
 
 CALM_SECONDS = 5
-PAUSE_SECONDS = 0.005
+PAUSE_SECONDS = 0.002
+NEWCOMER_EVERY_SECONDS = 0.5
 # Longer than a silent connection is kept, and than the allocator keeps what was freed.
 REST_SECONDS = 15
-ON_EVERY_PORT = ("silent", "garbage", "half_open")
+ON_EVERY_PORT = ("silent", "garbage", "half_open", "slow")
 ATTACKS = {
-    "api": (*ON_EVERY_PORT, "slow", "resets", "large_metadata", "large_calls"),
-    "http": (*ON_EVERY_PORT, "deep_json"),
-    "ui": ON_EVERY_PORT,
     "peer": ON_EVERY_PORT,
     "metrics": ON_EVERY_PORT,
+    "ui": ON_EVERY_PORT,
+    "http": (*ON_EVERY_PORT, "deep_json"),
+    # The last one leaves its workflows in the node.
+    "api": (*ON_EVERY_PORT, "idle", "endless_header", "resets", "large_metadata", "large_calls"),
 }
 
 
-def run(_judge, _subject, options, report):
-    with Site(options.everlog or cargo.built_server()) as site:
+class Watched:
+    """A node, and a caller who is connected to it."""
+
+    def __init__(self, site):
         site.open(1)
-        node, key = site.nodes[0], site.key("flood", "default:write")
-        caller = site.caller(key)
-        calm(caller)  # The first calls of a node are slower.
-        before = megabytes(node)
-        for port, attack in ((port, it) for port, attacks in ATTACKS.items() for it in attacks):
-            name, begun = f"flood/{port}.{attack}", time.monotonic()
-            if selected(name, options.only):
-                usual = calm(caller)
-                command = (sys.executable, "-m", "flood.attacks", attack, getattr(node, port), site.ca, key)
-                attacker = site.spawn("attacker", *command)
-                times = starts(caller, lambda: attacker.poll() is None)
-                complaint = site.tails() if attacker.returncode else ""
-                shown = f"{len(times)} starts: p99 {p99(times):.1f} ms, calm {p99(usual):.1f} ms; {megabytes(node)} MB"
-                report.add(Result(name, time.monotonic() - begun, complaint, shown))
-        time.sleep(REST_SECONDS)
-        print(f"memory: {before} MB before, {megabytes(node)} MB after {REST_SECONDS} s of rest")
+        self.site, self.node, self.key = site, site.nodes[0], site.key("flood", "default:write")
+        self.caller = site.caller(self.key)
 
-
-def starts(caller, goes_on):
-    """The milliseconds that each took."""
-    times = []
-    while goes_on():
+    def start(self):
+        """The milliseconds that it took. A workflow that sleeps takes no memory of the node."""
         begun = time.monotonic()
-        # A workflow that sleeps takes no memory of the node.
-        caller.start(str(uuid.uuid4()), workflow_start_delay={"seconds": 86_400})
-        times.append(1000 * (time.monotonic() - begun))
-        time.sleep(PAUSE_SECONDS)
-    return times
+        self.caller.start(str(uuid.uuid4()), workflow_start_delay={"seconds": 86_400})
+        return 1000 * (time.monotonic() - begun)
+
+    def connect(self):
+        """The seconds until a new caller is served, who tries again as an SDK does if its connection breaks."""
+        begun = time.monotonic()
+        while True:
+            caller = self.site.caller(self.key)
+            try:
+                caller.call("DescribeNamespace")
+                return time.monotonic() - begun
+            except wire.Failure as failure:
+                if "as many connections" in failure.message or time.monotonic() > begun + WAIT_SECONDS_MAX:
+                    raise
+            finally:
+                caller.channel.close()
+
+    def megabytes(self):
+        status = pathlib.Path(f"/proc/{self.node.process.pid}/status").read_text()
+        return int(re.search(r"RssAnon:\s*(\d+)", status)[1]) // 1024
 
 
-def calm(caller):
+def run(_judge, _subject, options, report):
+    binary = options.everlog or cargo.built_server()
+    with Site(binary) as site, Site(binary) as other:
+        target, control = Watched(site), Watched(other)
+        calm(target, control)  # The first calls of a node are slower.
+        for port, attack in ((port, it) for port, attacks in ATTACKS.items() for it in attacks):
+            if selected(name := f"flood/{port}.{attack}", options.only):
+                report.add(one(name, attack, getattr(target.node, port), target, control))
+        time.sleep(REST_SECONDS)
+        print(f"after {REST_SECONDS} s of rest: {target.megabytes()} MB, control {control.megabytes()} MB")
+
+
+def one(name, attack, address, target, control):
+    begun, site = time.monotonic(), target.site
+    usual = calm(target, control)[0]
+    before = f"before {target.megabytes()} MB, control {control.megabytes()} MB"
+    attacker = site.spawn("attacker", sys.executable, "-m", "flood.attacks", attack, address, site.ca, target.key)
+    try:
+        attacked, spared, connect, peak = watch(target, control, lambda: attacker.poll() is None)
+    except wire.Failure as failure:
+        attacker.kill()
+        return Result(name, time.monotonic() - begun, f"{failure!r}\n{site.tails()}", "")
+    done = (site.folder / "attacker.log").read_text().splitlines()[-1]
+    shown = (
+        f"{done}; p99 {attacked:.1f} ms, calm {usual:.1f}, control {spared:.1f}; "
+        f"a new caller {connect:.1f} s at most; {peak} MB at most, {before}"
+    )
+    return Result(name, time.monotonic() - begun, site.tails() if attacker.returncode else "", shown)
+
+
+def watch(target, control, goes_on):
+    """The p99 of starts at both nodes, the longest wait of a new caller, and the most memory."""
+
+    def every(seconds, measure):
+        found = [measure()]
+        while goes_on():
+            time.sleep(seconds)
+            found.append(measure())
+        return sorted(found)
+
+    with concurrent.futures.ThreadPoolExecutor(4) as threads:
+        starts = [threads.submit(every, PAUSE_SECONDS, it.start) for it in (target, control)]
+        others = [threads.submit(every, NEWCOMER_EVERY_SECONDS, it) for it in (target.connect, target.megabytes)]
+        return *(p99(it.result()) for it in starts), *(it.result()[-1] for it in others)
+
+
+def calm(target, control):
     until = time.monotonic() + CALM_SECONDS
-    return starts(caller, lambda: time.monotonic() < until)
+    return watch(target, control, lambda: time.monotonic() < until)
 
 
 def p99(times):
-    return sorted(times)[len(times) * 99 // 100]
-
-
-def megabytes(node):
-    status = pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
-    return int(re.search(r"RssAnon:\s*(\d+)", status)[1]) // 1024
+    return times[len(times) * 99 // 100]
