@@ -39,6 +39,7 @@ mod edge;
 pub(crate) mod files;
 mod neighbours;
 mod port;
+mod strangers;
 mod web;
 
 use connections::Figures;

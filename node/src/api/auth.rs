@@ -115,7 +115,10 @@ impl Caller {
         headers: &HeaderMap,
         remote: &Remote,
     ) -> Result<Caller, Status> {
-        let Some(authenticator) = &shared.authenticator else { return Ok(Caller::Trusted(None)) };
+        let Some(authenticator) = &shared.authenticator else {
+            remote.accept();
+            return Ok(Caller::Trusted(None));
+        };
         let is_enforced = authenticator.config.mode == Mode::Required;
         let mut act =
             Box::new(Act { from: remote.place(), operation: operation.to_owned(), ..Act::default() });
@@ -131,6 +134,9 @@ impl Caller {
             Err(status) => act.outcome = status.message().to_owned(),
         }
         let caller = Caller::Checked { act, permissions, is_enforced };
+        if caller.has(|_| true) {
+            remote.accept();
+        }
         if is_enforced && need != Need::Nothing {
             caller.check(shared, Need::AnyRole, None)?;
         }

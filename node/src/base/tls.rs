@@ -17,6 +17,7 @@ use rustls::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
+    sync::Notify,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::extensions::GeneralName;
@@ -40,11 +41,18 @@ pub struct Remote {
     pub names: Arc<[String]>,
     /// It lives until the connection ends, or is asked to.
     pub connection: std::sync::Weak<()>,
+    /// Its port waits for this.
+    pub accepted: Arc<Notify>,
 }
 
 impl Remote {
     pub fn of(extensions: &http::Extensions) -> Remote {
         extensions.get().cloned().unwrap_or_default()
+    }
+
+    /// Tells the port that this caller has a right to be here. Until then its connection is a stranger's.
+    pub fn accept(&self) {
+        self.accepted.notify_one();
     }
 
     pub fn place(&self) -> String {

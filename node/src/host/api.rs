@@ -15,7 +15,7 @@ use tower::{Layer as _, Service as _};
 
 use super::connections::Connections;
 use super::edge::Edge;
-use crate::base::{bounds::OPEN_REQUEST_BYTES_MAX, metrics::Health};
+use crate::base::{bounds::OPEN_REQUEST_BYTES_MAX, metrics::Health, tls::Remote};
 use crate::consensus::peer::{
     CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
 };
@@ -109,7 +109,11 @@ pub(super) async fn serve_peers(connections: Connections, routes: Routes, stop: 
         .max_pending_accept_reset_streams(usize::MAX)
         .max_local_error_reset_streams(None);
     let routes = routes.prepare();
-    let answer = move |request: http::Request<_>| routes.clone().call(request.map(tonic::body::Body::new));
+    let answer = move |request: http::Request<_>| {
+        // The handshake has decided who may call here.
+        request.extensions().get().into_iter().for_each(Remote::accept);
+        routes.clone().call(request.map(tonic::body::Body::new))
+    };
     connections.serve(http, answer, full, stop).await;
 }
 

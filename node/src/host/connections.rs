@@ -2,7 +2,8 @@
 //!
 //! A port has a number of places. A connection that has not said yet what it wants keeps its place for ten seconds at
 //! most, and gives it up at once when the port is full and somebody new comes: so silence, however much of it, keeps
-//! nobody out. When all places are taken by connections that speak, the next caller is told so, in its own protocol.
+//! nobody out. Nor do those who speak without a right to (`strangers.rs`). When all places are taken by connections that
+//! speak, the next caller is told so, in its own protocol.
 //!
 //! Connections that have not said it take turns, one step at a time (`Places::in_turns`). So a flood of handshakes
 //! slows down other handshakes, and not the calls of those who are in.
@@ -46,6 +47,7 @@ use tokio::{
 };
 
 use super::edge::OwnCalls;
+use super::strangers::{Allowance, Metered, Strangers};
 use crate::base::metrics::Metrics;
 use crate::base::risen;
 use crate::base::tls::{self, Remote, Stream, Tls};
@@ -99,6 +101,7 @@ struct Places {
     refusals: Arc<Semaphore>,
     /// Connections that have not said what they want, by the order in which they came.
     silent: Mutex<BTreeMap<u64, Silent>>,
+    strangers: Strangers,
     /// For one step of one greeting.
     turn: Semaphore,
     refused: Counter,
@@ -161,6 +164,7 @@ impl Connections {
             free: Arc::new(Semaphore::new(max)),
             refusals: Arc::new(Semaphore::new(REFUSALS_MAX)),
             silent: Mutex::default(),
+            strangers: Strangers::new(max),
             turn: Semaphore::new(1),
             refused: figures.refused.get_or_create(&PortLabel { port }).clone(),
             full: Rarely::default(),
@@ -228,7 +232,7 @@ impl Connections {
                     tokio::spawn(async move {
                         let refuse = async {
                             if let Ok((stream, remote)) = refusing.greet(socket, from).await {
-                                refusing.run(stream, remote, from).await;
+                                refusing.run(Metered::new(stream, Arc::default()), remote, from).await;
                             }
                         };
                         let _ = timeout(REFUSAL_TIMEOUT, refuse).await;
@@ -267,7 +271,14 @@ where
         // None if somebody else got the place in this very moment.
         let place = self.places.silent().remove(&number);
         if let (Some((stream, remote)), Some(Silent { place, .. })) = (greeted, place) {
-            self.run(stream, remote, from).await;
+            let (places, accepted) = (self.places.clone(), remote.accepted.clone());
+            let allowance = Arc::<Allowance>::default();
+            // Boxed: a connection that is silent has no use for so much memory.
+            let running = Box::pin(self.run(Metered::new(stream, allowance.clone()), remote, from));
+            tokio::select! {
+                () = running => {}
+                () = places.strangers.evicted(&allowance, &accepted) => {}
+            }
             drop(place);
         }
     }
@@ -299,7 +310,7 @@ where
         ))
     }
 
-    async fn run(self, socket: Box<dyn Stream>, remote: Remote, from: SocketAddr) {
+    async fn run(self, socket: Metered, remote: Remote, from: SocketAddr) {
         let Self { http, answer, places, mut stop, age, .. } = self;
         let welcome = Arc::new(());
         let remote = Remote { connection: Arc::downgrade(&welcome), ..remote };
@@ -510,6 +521,18 @@ mod tests {
         }
         let mut speaks = says(address, ASKS).await;
         assert_eq!(hears(&mut speaks).await, "hello");
+    }
+
+    #[tokio::test]
+    async fn strangers_keep_nobody_out() {
+        let (address, _stop) = serve(http1(), 100).await;
+        let mut strangers = Vec::new();
+        for _ in 0..200 {
+            let mut stranger = says(address, ASKS).await;
+            assert_eq!(hears(&mut stranger).await, "hello");
+            strangers.push(stranger);
+        }
+        assert_eq!(hears(&mut strangers[0]).await, "");
     }
 
     #[tokio::test]
