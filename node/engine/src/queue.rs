@@ -50,6 +50,7 @@ pub use self::{
     map::{BacklogStats, Description, Queues},
     owner::returned,
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
+    silence::StickyWorkers,
     task::{Task, TaskKey},
 };
 
@@ -134,8 +135,8 @@ pub enum Output {
         queue: QueueKey,
         poller: Poller,
     },
-    /// Queries wait and nobody polls, but the workers may be busy with the tasks of these runs. If no worker holds
-    /// any of them, call [`Queues::workers_absent`].
+    /// Queries wait and nobody polls, but the workers may be busy: with the tasks of these runs, or at their sticky
+    /// queues, on any node ([`Queues::sticky_workers`]). If none is, call [`Queues::workers_absent`].
     Silent {
         queue: QueueKey,
         runs: Vec<RunKey>,

@@ -18,7 +18,7 @@ use everlog_engine::{
     },
     cluster::{self, work::Work},
     deployment::{DeploymentKey, Placement, WorkerVersion, request::DeploymentRequest},
-    queue::{QueueKey, QueueKind, Refusal, Task, TaskKey},
+    queue::{QueueKey, QueueKind, Refusal, StickyWorkers, Task, TaskKey},
     runs::{
         message::{Message, Outcome},
         reply::{HistorySpan, WorkflowTaskReply},
@@ -209,6 +209,11 @@ pub enum NodeMessage {
         run: ImportedRun,
         attempt: Option<Box<Attempt>>,
     },
+    /// What the sticky queues of the other node know of the workers of this normal queue.
+    StickyWorkers {
+        queue: WireQueue,
+        version: Option<WorkerVersion>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -243,6 +248,7 @@ pub enum NodeReply {
     Imported {
         is_new: bool,
     },
+    StickyWorkers(StickyWorkers),
 }
 
 /// A task on its way to a worker.

@@ -12,8 +12,8 @@ use everlog_engine::{
     cluster::{TaskQueueId, TaskQueueSettings},
     deployment::{Directory, WorkerVersion, state::PolledQueue},
     queue::{
-        Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues, Refusal, Task,
-        TaskKey,
+        Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues, Refusal,
+        StickyWorkers, Task, TaskKey,
     },
     runs::request::Routed,
     shard::{Offer, OfferedTask},
@@ -37,6 +37,7 @@ use crate::{
 };
 
 mod nexus;
+mod silence;
 
 use nexus::NexusRequests;
 
@@ -88,6 +89,10 @@ enum Message {
     },
     WorkersAbsent {
         key: QueueKey,
+    },
+    StickyWorkers {
+        normal: QueueKey,
+        reply: oneshot::Sender<StickyWorkers>,
     },
     ShutDownWorker(WorkerShutdown),
     Describe {
@@ -195,6 +200,13 @@ impl QueuesHandle {
 
     pub async fn shut_down_worker(&self, worker: WorkerShutdown) {
         let _ = self.local.inbox.send(Message::ShutDownWorker(worker)).await;
+    }
+
+    /// What the sticky queues of this node know of the workers of a normal queue. None if the node is too busy.
+    pub async fn sticky_workers(&self, normal: QueueKey) -> Option<StickyWorkers> {
+        let (reply, answer) = oneshot::channel();
+        self.local.inbox.try_send(Message::StickyWorkers { normal, reply }).ok()?;
+        answer.await.ok()
     }
 
     /// All versions of a queue together, or only the key's.
@@ -372,6 +384,9 @@ impl Shell {
                 }
             }
             Message::WorkersAbsent { key } => self.queues.workers_absent(now, &key),
+            Message::StickyWorkers { normal, reply } => {
+                let _ = reply.send(self.queues.sticky_workers(now, &normal));
+            }
             Message::ShutDownWorker(WorkerShutdown { namespace_id, sticky_queue, worker_instance_key }) => {
                 self.queues.shut_down_worker(now, &namespace_id, &worker_instance_key, &sticky_queue);
             }
@@ -433,18 +448,13 @@ impl Shell {
         }
     }
 
-    /// Tells a queue if no worker holds a task of these runs. In doubt one does.
+    /// Tells a silent queue if its workers are gone.
     fn look_for_workers(&self, key: QueueKey, runs: Vec<RunKey>) {
         let (router, back) = (self.router.clone(), self.back.clone());
         tokio::spawn(async move {
-            for run in runs {
-                let shard = router.shard_of_slot(run.workflow.slot());
-                let held = messages::send(&router, shard, NodeMessage::IsTaskHeld(run)).await;
-                if !matches!(held, Ok(NodeReply::Gone)) {
-                    return;
-                }
+            if silence::are_workers_absent(&router, &key, runs).await {
+                let _ = back.send(Message::WorkersAbsent { key }).await;
             }
-            let _ = back.send(Message::WorkersAbsent { key }).await;
         });
     }
 

@@ -9,7 +9,7 @@ use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 
 use super::{
     Config, Output, PRIORITY_DEFAULT, PollId, Poller, QUEUES_MAX, Queue, QueueKey, QueueKind, Refusal,
-    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Task, TaskKey,
+    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, StickyWorkers, Task, TaskKey,
 };
 use crate::{
     base::{outputs::take_next, time::Time},
@@ -24,6 +24,8 @@ pub struct Queues {
     wakes: BTreeSet<(Time, QueueKey)>,
     /// At which queue a poll waits.
     polls: BTreeMap<PollId, QueueKey>,
+    /// Each sticky queue, behind the normal queue of its worker.
+    sticky: BTreeSet<(QueueKey, QueueKey)>,
     outputs: VecDeque<Output>,
     /// What operators have set, also for queues that are not in use.
     configs: BTreeMap<QueueKey, Arc<Config>>,
@@ -38,6 +40,8 @@ pub struct Queues {
 struct Entry {
     queue: Queue,
     wake: Time,
+    /// Of a sticky queue: the normal queue that its polls name.
+    normal: Option<QueueKey>,
 }
 
 /// The tasks that wait in one queue.
@@ -128,7 +132,19 @@ impl Queues {
         }
         let id = poller.id;
         self.polls.insert(id, key.clone());
+        let names_normal = key.kind == QueueKind::Sticky && !poller.normal_queue.is_empty();
+        let normal = names_normal.then(|| QueueKey {
+            name: poller.normal_queue.as_str().into(),
+            kind: QueueKind::Workflow,
+            ..key.clone()
+        });
         self.with(now, key, |queue, out| queue.poll(now, poller, out));
+        if let Some(normal) = normal
+            && let Some(entry) = self.queues.get_mut(key).filter(|entry| entry.normal.is_none())
+        {
+            entry.normal = Some(normal.clone());
+            self.sticky.insert((normal, key.clone()));
+        }
     }
 
     /// The caller has gone. There is no answer.
@@ -150,6 +166,13 @@ impl Queues {
         if self.queues.contains_key(key) {
             self.with(now, key, |queue, _| queue.match_failed(task));
         }
+    }
+
+    /// What the sticky queues of this node know of the workers of a normal queue, which may live elsewhere.
+    pub fn sticky_workers(&self, now: Time, normal: &QueueKey) -> StickyWorkers {
+        let first = (normal.clone(), QueueKey::unversioned("", "", QueueKind::Workflow));
+        let pairs = self.sticky.range(first..).take_while(|(other, _)| other == normal);
+        StickyWorkers::of(now, pairs.filter_map(|(_, key)| self.queues.get(key)).map(|entry| &entry.queue))
     }
 
     /// The answer to [`Output::Silent`]: no worker is busy.
@@ -313,9 +336,7 @@ impl Queues {
         let keys: Vec<QueueKey> = self.queues.keys().filter(|key| moved(key)).cloned().collect();
         for key in keys {
             self.with(now, &key, |queue, out| queue.close(out));
-            if let Some(entry) = self.queues.remove(&key) {
-                self.wakes.remove(&(entry.wake, key));
-            }
+            self.remove(&key);
         }
     }
 
@@ -331,6 +352,14 @@ impl Queues {
         self.queues.len() < QUEUES_MAX || self.queues.contains_key(key)
     }
 
+    fn remove(&mut self, key: &QueueKey) {
+        let Some(entry) = self.queues.remove(key) else { return };
+        self.wakes.remove(&(entry.wake, key.clone()));
+        if let Some(normal) = entry.normal {
+            self.sticky.remove(&(normal, key.clone()));
+        }
+    }
+
     /// Lets `act` work on a queue, and brings the index of wake-ups and of polls up to date.
     fn with(&mut self, now: Time, key: &QueueKey, act: impl FnOnce(&mut Queue, &mut VecDeque<Output>)) {
         let first_output = self.outputs.len();
@@ -339,7 +368,7 @@ impl Queues {
             let config = configs.get(&key.of_version(None)).cloned().unwrap_or_default();
             let mut queue = Queue::new(key.clone(), now, config);
             moved_at.into_iter().for_each(|at| queue.await_workers(at));
-            Entry { queue, wake: Time::NEVER }
+            Entry { queue, wake: Time::NEVER, normal: None }
         });
         act(&mut entry.queue, &mut self.outputs);
         for output in self.outputs.range(first_output..) {
@@ -352,7 +381,7 @@ impl Queues {
         }
         self.wakes.remove(&(entry.wake, key.clone()));
         if entry.queue.is_idle(now) {
-            self.queues.remove(key);
+            self.remove(key);
             return;
         }
         entry.wake = entry.queue.wake_at();

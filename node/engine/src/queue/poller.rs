@@ -29,6 +29,8 @@ pub struct Poller {
     pub identity: String,
     /// Empty for workers that don't send it.
     pub worker_instance_key: String,
+    /// What a poll of a sticky queue names as its worker's normal queue. Older workers leave it empty.
+    pub normal_queue: String,
     /// Names this poll, so that a repeated start of the same task for it gets the same answer.
     pub request_id: String,
     /// When the caller stops to listen.

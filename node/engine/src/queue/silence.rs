@@ -2,11 +2,17 @@
 //!
 //! Silence alone does not show that the workers are gone. One may be starting, may be on its way to the queue's new
 //! home, or may have no free slot. So the silence has to last, and the tasks that were taken last have to be over.
+//! A worker may also spend all its slots on its sticky queue, so the same has to hold there.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{cmp::Reverse, collections::VecDeque, time::Duration};
+
+use serde::{Deserialize, Serialize};
 
 use super::{Output, Poller, QUERY_POLLER_AWAY_MAX, Queue, Refusal, Task};
-use crate::{base::time::Time, runs::volatile::QUERY_PATIENCE};
+use crate::{
+    base::{key::RunKey, time::Time},
+    runs::volatile::QUERY_PATIENCE,
+};
 
 /// A worker that restarts has this long to poll again.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(6);
@@ -14,6 +20,28 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(6);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// So many workers are looked for: those that polled last.
 const CHECKED_WORKERS_MAX: usize = 16;
+
+/// What the sticky queues of one node know of the workers of a normal queue.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum StickyWorkers {
+    /// One polls, or did so a moment ago.
+    Present,
+    /// None polls, but they may be busy with the tasks of these runs.
+    Silent(Vec<RunKey>),
+}
+
+impl StickyWorkers {
+    pub(super) fn of<'a>(now: Time, queues: impl Iterator<Item = &'a Queue>) -> StickyWorkers {
+        // A shutdown has taken the time of the last poll away.
+        let mut queues: Vec<_> = queues.filter(|queue| queue.polled_at.is_some()).collect();
+        if queues.iter().any(|queue| !queue.waiting.is_empty() || now < queue.absent_at) {
+            return StickyWorkers::Present;
+        }
+        queues.sort_by_key(|queue| Reverse(queue.polled_at));
+        let runs = queues.iter().flat_map(|queue| queue.history.last_taken(1));
+        StickyWorkers::Silent(runs.take(CHECKED_WORKERS_MAX).collect())
+    }
+}
 
 impl Queue {
     /// When the oldest query has waited long enough for a poll.
@@ -43,10 +71,7 @@ impl Queue {
         }
         let runs = self.history.last_taken(CHECKED_WORKERS_MAX);
         self.absent_at = now + CHECK_INTERVAL;
-        match runs.is_empty() {
-            true => self.refuse_queries(now, out),
-            false => out.push_back(Output::Silent { queue: self.key.clone(), runs }),
-        }
+        out.push_back(Output::Silent { queue: self.key.clone(), runs });
     }
 
     /// Refuses the queries that have waited long enough, unless a worker has come meanwhile.

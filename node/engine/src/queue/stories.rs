@@ -54,6 +54,7 @@ impl Teller {
                     id: words[2].parse().unwrap(),
                     identity: option("identity").unwrap_or("worker").to_owned(),
                     worker_instance_key: option("instance").unwrap_or_default().to_owned(),
+                    normal_queue: option("normal").unwrap_or_default().to_owned(),
                     deadline: number("deadline").map(seconds),
                     max_tasks_per_second: number("rate"),
                     ..Poller::default()
@@ -105,7 +106,17 @@ impl Teller {
                     format!("{} to {}, {} behind", name(&m.task), m.poller.id, m.backlog_count_hint)
                 }
                 Output::PollerTimedOut { poller, .. } => format!("nothing for {}", poller.id),
-                Output::Silent { runs, .. } => format!("is a worker busy with {runs:?}?"),
+                Output::Silent { queue, mut runs } => {
+                    match self.queues.sticky_workers(self.now, &queue) {
+                        StickyWorkers::Present => continue,
+                        StickyWorkers::Silent(more) => runs.extend(more),
+                    }
+                    if runs.is_empty() {
+                        self.queues.workers_absent(self.now, &queue);
+                        continue;
+                    }
+                    format!("is a worker busy with {runs:?}?")
+                }
                 Output::PollerRefused { poller, .. } => format!("{} refused", poller.id),
                 Output::TaskRefused { task, reason, .. } => format!("{} refused: {reason:?}", name(&task)),
             };

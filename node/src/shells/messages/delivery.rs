@@ -118,6 +118,11 @@ pub fn answer(router: &Router, message: NodeMessage) -> BoxFuture<'_, NodeReply>
                     Err(reject) => NodeReply::Reject(reject),
                 }
             }
+            NodeMessage::StickyWorkers { queue, version } => {
+                let Some(queues) = router.queues() else { return overloaded() };
+                let workers = queues.sticky_workers(queue.key().of_version(version)).await;
+                workers.map_or_else(overloaded, NodeReply::StickyWorkers)
+            }
             NodeMessage::OfferRefused { run } => {
                 router.offer_refused(&run);
                 NodeReply::Done

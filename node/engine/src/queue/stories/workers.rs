@@ -2,7 +2,14 @@
 
 use expect_test::expect;
 
-use super::check;
+use super::{Teller, check};
+
+/// What comes out of these lines.
+fn outputs(lines: &str) -> Vec<String> {
+    let mut teller = Teller::default();
+    lines.split("; ").for_each(|line| teller.tell(line));
+    teller.text.lines().filter_map(|line| line.strip_prefix("  ")).map(str::to_owned).collect()
+}
 
 #[test]
 fn a_rate_ends_when_its_worker_polls_without_it_or_shuts_down() {
@@ -150,6 +157,33 @@ fn a_query_waits_for_a_worker_that_starts_or_is_busy() {
             absent normal
               18s query-3 refused: Silent(6s)
         "#]],
+    );
+}
+
+#[test]
+fn a_query_waits_for_a_worker_that_polls_only_its_sticky_queue() {
+    let polls = "poll sticky 1 normal=q; offer normal query; at 15";
+    assert_eq!(outputs(&format!("{polls}; poll normal 2")), ["15s query to 2, 0 behind"]);
+    assert_eq!(outputs(&format!("{polls}; cancel 1; at 30")), ["21s query refused: Silent(21s)"]);
+    assert_eq!(
+        outputs(&format!("{polls}; shutdown sticky x; at 30")),
+        ["15s nothing for 1", "16s query refused: Silent(16s)"]
+    );
+}
+
+#[test]
+fn a_query_waits_for_a_worker_that_holds_a_task_of_its_sticky_queue() {
+    assert_eq!(
+        outputs("poll sticky 1 normal=q; offer sticky a; offer normal query; at 6"),
+        ["0s a to 1, 0 behind", "6s is a worker busy with [n/a/r]?"]
+    );
+}
+
+#[test]
+fn a_query_does_not_wait_for_the_workers_of_another_queue() {
+    assert_eq!(
+        outputs("poll sticky 1 normal=r; offer normal query; at 10"),
+        ["6s query refused: Silent(6s)"]
     );
 }
 
