@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 use everlog_cluster_tests::{
     api::{Api, NAMESPACE, duration, limited, with_deadline},
     cluster::{Cluster, admin},
+    wait,
 };
 use everlog_proto::api::{
     command::v1::{Command, StartTimerCommandAttributes, command::Attributes},
@@ -107,6 +108,42 @@ async fn never_one_too_many_while_leaders_die() -> Result<()> {
         ensure!(long.is_none() || used >= USE_MIN, "{}: too few slots were in use", line.name);
     }
     admin::compare_replicas(&cluster).await?;
+    cluster.passed()
+}
+
+/// A node learns the limits when it is asked for a task. With a single activity only one node is asked, and in two
+/// of three rounds the semaphore lives on another.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_hands_out_no_task_gives_slots_after_its_start() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    for round in 0..3 {
+        if round > 0 {
+            let ids: Vec<usize> = cluster.members().map(|node| node.id).collect();
+            for id in ids {
+                cluster.node(id).kill();
+                cluster.node(id).start()?;
+            }
+            cluster.wait_ready().await?;
+            cluster.wait_spread().await?;
+        }
+        let line = Line {
+            api: cluster.api()?,
+            name: format!("alone-{round}"),
+            of_workflows: false,
+            limit: 1,
+            work: Duration::ZERO,
+            seen: Mutex::default(),
+        };
+        line.set_up(&cluster).await?;
+        line.start(0).await?;
+        wait::until("the activity has a slot", async || {
+            if line.activity_task(0).await.is_err() {
+                return Ok(false);
+            }
+            Ok(!line.seen().ended.is_empty())
+        })
+        .await?;
+    }
     cluster.passed()
 }
 
