@@ -195,9 +195,7 @@ impl Failure {
 }
 
 fn lost() -> Status {
-    Status::unavailable(
-        "the shard of this call has no leader at the moment, try again (a new cluster is formed by `everlog cluster init`)",
-    )
+    Status::unavailable(status::NO_LEADER)
 }
 
 /// The refusal of a node that is not, or no longer, the right one.

@@ -28,6 +28,10 @@ use tonic::{Code, Status};
 const TEXT_BYTES_MAX: usize = 4000;
 const CUT_MARK: &str = "... <truncated>";
 
+/// To a node, a cluster that was never formed looks like one that elects a leader.
+pub const NO_LEADER: &str =
+    "a shard has no leader at the moment, try again (a new cluster is formed by `everlog cluster init`)";
+
 /// The answer to a request that the engine refuses.
 pub fn of_reject(reject: Reject) -> Status {
     match reject {

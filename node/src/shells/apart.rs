@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
+    api::status::NO_LEADER,
     base::metrics::Metrics,
     shells::{
         messages::{self, NodeMessage, NodeReply, misfit},
@@ -327,5 +328,5 @@ pub async fn carry_out_here(router: &Router, shard: u16, order: &Order) -> Resul
 }
 
 fn no_leader() -> Reject {
-    Reject::Unavailable("the shard has no leader now".into())
+    Reject::Unavailable(NO_LEADER.into())
 }

@@ -22,6 +22,7 @@ use everlog_engine::{
 use everlog_raft_store::Tables;
 use serde::{Deserialize, Serialize};
 
+use crate::api::status::NO_LEADER;
 use crate::shells::{
     messages::{self, NodeMessage, NodeReply, misfit},
     router::Router,
@@ -293,5 +294,5 @@ pub fn parse(router: &Router, query: &ListQuery) -> Result<Filter, Reject> {
 }
 
 fn no_leader() -> Reject {
-    Reject::Unavailable("a shard has no leader at the moment, please retry".into())
+    Reject::Unavailable(NO_LEADER.into())
 }

@@ -10,6 +10,7 @@ use everlog_engine::{
 use futures::{FutureExt as _, future::BoxFuture};
 
 use super::{HandedOut, NodeMessage, NodeReply};
+use crate::api::status::NO_LEADER;
 use crate::base::audit::on_behalf;
 use crate::shells::{
     apart, ask, audit, backup, barrier, batches, cluster, console, deployments, event_log, history, import,
@@ -65,9 +66,7 @@ fn leader(router: &Router, shard: u16) -> Result<u64, Reject> {
     match router.place(shard) {
         Place::Here { .. } => Ok(router.me()),
         Place::There { node, .. } => Ok(node),
-        Place::Nowhere { .. } => {
-            Err(Reject::Unavailable("a shard has no leader at the moment, please retry".into()))
-        }
+        Place::Nowhere { .. } => Err(Reject::Unavailable(NO_LEADER.into())),
     }
 }
 
