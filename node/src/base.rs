@@ -9,6 +9,7 @@ pub mod config;
 pub mod encryption;
 pub mod fitness;
 pub mod metrics;
+pub(crate) mod status;
 pub mod time_skipping;
 pub mod tls;
 pub mod traces;

@@ -1,6 +1,6 @@
 //! How a refusal reads on the wire: one gRPC code, one text, one typed detail.
 //!
-//! Clients decide by the detail, which travels as a `google.rpc.Status` in `grpc-status-details-bin`.
+//! Clients decide by the detail (`base/status.rs`).
 //! This is the only place that knows the codes; the engine knows only the reasons.
 
 use everlog_engine::{
@@ -14,15 +14,17 @@ use everlog_proto::{
             ActivityExecutionAlreadyStartedFailure, ClientVersionNotSupportedFailure,
             MultiOperationExecutionFailure, NamespaceAlreadyExistsFailure, NamespaceInvalidStateFailure,
             NamespaceNotFoundFailure, NexusOperationExecutionAlreadyStartedFailure, NotFoundFailure,
-            PermissionDeniedFailure, QueryFailedFailure, ResourceExhaustedFailure,
-            ServerVersionNotSupportedFailure, WorkflowExecutionAlreadyStartedFailure,
-            WorkflowNotReadyFailure, multi_operation_execution_failure::OperationStatus,
+            PermissionDeniedFailure, QueryFailedFailure, ServerVersionNotSupportedFailure,
+            WorkflowExecutionAlreadyStartedFailure, WorkflowNotReadyFailure,
+            multi_operation_execution_failure::OperationStatus,
         },
         failure::v1::MultiOperationExecutionAborted,
     },
-    prost::{Message, Name},
+    prost::Message as _,
 };
 use tonic::{Code, Status};
+
+use crate::base::status::{RpcStatus, detailed, exhausted};
 
 /// Longer texts are cut: they are headers on the wire, and clients take only so much of these.
 const TEXT_BYTES_MAX: usize = 4000;
@@ -239,25 +241,7 @@ pub fn client_version(name: &str, version: &str, supported: &str) -> Status {
     detailed(Code::FailedPrecondition, message, &detail)
 }
 
-fn exhausted(
-    message: impl Into<String>,
-    cause: ResourceExhaustedCause,
-    scope: ResourceExhaustedScope,
-) -> Status {
-    let detail = ResourceExhaustedFailure { cause: cause as i32, scope: scope as i32 };
-    detailed(Code::ResourceExhausted, message, &detail)
-}
-
-/// A status with one typed detail.
-fn detailed<M: Message + Name>(code: Code, message: impl Into<String>, detail: &M) -> Status {
-    let message = message.into();
-    let any =
-        Any { type_url: format!("type.googleapis.com/{}", M::full_name()), value: detail.encode_to_vec() };
-    let status = RpcStatus { code: code as i32, message: message.clone(), details: vec![any] };
-    Status::with_details(code, message, status.encode_to_vec().into())
-}
-
-/// The same with a text that is no longer than texts may be.
+/// The same status with a text that is no longer than texts may be.
 pub fn with_short_text(status: Status) -> Status {
     if status.message().len() <= TEXT_BYTES_MAX {
         status
@@ -286,28 +270,10 @@ pub fn shortened(status: &Status, text_bytes_max: usize, detail_bytes_max: usize
     Status::with_details_and_metadata(status.code(), message, details.into(), status.metadata().clone())
 }
 
-/// `google.rpc.Status`, which the crate of the API's messages does not have.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct RpcStatus {
-    #[prost(int32, tag = "1")]
-    pub(crate) code: i32,
-    #[prost(string, tag = "2")]
-    pub(crate) message: String,
-    #[prost(message, repeated, tag = "3")]
-    pub(crate) details: Vec<Any>,
-}
-
-/// `google.protobuf.Any`, without the registry that the well-known type brings along.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Any {
-    #[prost(string, tag = "1")]
-    pub(crate) type_url: String,
-    #[prost(bytes = "vec", tag = "2")]
-    pub(crate) value: Vec<u8>,
-}
-
 #[cfg(test)]
 mod tests {
+    use everlog_proto::api::errordetails::v1::ResourceExhaustedFailure;
+
     use super::*;
 
     fn detail(status: &Status) -> Option<(String, Vec<u8>)> {

@@ -21,13 +21,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use everlog_proto::api::enums::v1::{ResourceExhaustedCause, ResourceExhaustedScope};
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt as _, Full};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::{Status, body::Body};
 
-use crate::base::risen;
+use crate::base::{risen, status::exhausted};
 
 /// The polls of this node's own queues are ended by the queues, which know what was just handed out.
 const POLLS_END_AFTER: Duration = Duration::from_millis(200);
@@ -74,13 +75,13 @@ impl Edge {
         }
     }
 
-    fn place_for<B>(&self, request: &http::Request<B>) -> Result<OwnedSemaphorePermit, String> {
+    fn place_for<B>(&self, request: &http::Request<B>) -> Result<OwnedSemaphorePermit, Status> {
         let own = request.extensions().get::<OwnCalls>().map(|own| &own.0);
         let place = own
             .into_iter()
             .chain([&self.shared_calls])
             .find_map(|room| room.clone().try_acquire_owned().ok());
-        place.ok_or_else(|| "too many calls are under way at this node".to_owned())
+        place.ok_or_else(|| too_many("too many calls are under way at this node"))
     }
 }
 
@@ -102,7 +103,7 @@ impl Default for Headers {
 
 impl Headers {
     /// Lets a call in, or says why not. What is returned is held for as long as the call is under way.
-    pub(super) fn admit(&self, headers: &HeaderMap) -> Result<Option<OwnedSemaphorePermit>, String> {
+    pub(super) fn admit(&self, headers: &HeaderMap) -> Result<Option<OwnedSemaphorePermit>, Status> {
         let bytes = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>();
         if bytes <= METADATA_BYTES_USUAL {
             return Ok(None);
@@ -110,13 +111,13 @@ impl Headers {
         let bytes = match u32::try_from(bytes) {
             Ok(small) if bytes <= METADATA_BYTES_MAX => small,
             _ => {
-                return Err(format!(
+                return Err(Status::resource_exhausted(format!(
                     "the call has {bytes} bytes of metadata, and may have {METADATA_BYTES_MAX}"
-                ));
+                )));
             }
         };
         let room = self.0.clone().try_acquire_many_owned(bytes);
-        room.map(Some).map_err(|_| "too many calls with large metadata are under way".to_owned())
+        room.map(Some).map_err(|_| too_many("too many calls with large metadata are under way"))
     }
 }
 
@@ -147,7 +148,7 @@ where
         {
             (Ok(room), Ok(place)) => (room, place),
             (Err(why), _) | (_, Err(why)) => {
-                return Box::pin(ready(Ok(Status::resource_exhausted(why).into_http())));
+                return Box::pin(ready(Ok(why.into_http())));
             }
         };
         let mut stopping = self.edge.stopping.clone();
@@ -179,6 +180,11 @@ fn holding(body: Body, place: OwnedSemaphorePermit) -> Body {
     }))
 }
 
+/// The detail tells a node that is busy from a call that is too large: this one may be repeated.
+fn too_many(why: &str) -> Status {
+    exhausted(why, ResourceExhaustedCause::ConcurrentLimit, ResourceExhaustedScope::System)
+}
+
 fn stopped() -> http::Response<Body> {
     Status::unavailable("this node is stopping, try another one").into_http()
 }
@@ -200,11 +206,14 @@ fn empty() -> http::Response<Body> {
 
 #[cfg(test)]
 mod tests {
-    use everlog_proto::api::workflowservice::v1::PollWorkflowTaskQueueResponse;
+    use everlog_proto::api::{
+        errordetails::v1::ResourceExhaustedFailure, workflowservice::v1::PollWorkflowTaskQueueResponse,
+    };
     use prost::Message as _;
     use tower::{Layer as _, Service as _};
 
     use super::*;
+    use crate::base::status::RpcStatus;
 
     /// Calls a service that never answers, and stops the node meanwhile, or before.
     async fn call(path: &str, stop_before: bool) -> http::Response<Body> {
@@ -274,6 +283,26 @@ mod tests {
         assert!(call(&other).is_some());
         drop(unread);
         assert!(call(&greedy).is_some());
+    }
+
+    #[tokio::test]
+    async fn a_busy_node_names_cause_and_scope() {
+        let (_stop, stopping) = watch::channel(false);
+        let full = || Arc::new(Semaphore::new(0));
+        let edge = Edge::new(stopping);
+        for edge in [Edge { shared_calls: full(), ..edge.clone() }, Edge { headers: Headers(full()), ..edge }]
+        {
+            let answers = tower::service_fn(|_: http::Request<Body>| ready(Ok(empty())));
+            let request = http::Request::builder().header("x", "x".repeat(METADATA_BYTES_USUAL));
+            let request = request.body(Body::empty()).expect("a request");
+            let response = edge.layer(answers).call(request).await.expect("an answer");
+            let status = Status::from_header_map(response.headers()).expect("a status");
+            assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+            let details = RpcStatus::decode(status.details()).expect("a status").details;
+            let failure = ResourceExhaustedFailure::decode(details[0].value.as_slice()).expect("a detail");
+            assert_eq!(failure.cause(), ResourceExhaustedCause::ConcurrentLimit);
+            assert_eq!(failure.scope(), ResourceExhaustedScope::System);
+        }
     }
 
     #[tokio::test]

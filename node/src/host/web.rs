@@ -84,7 +84,7 @@ async fn answered(State(edge): State<Edge>, request: Request, next: Next) -> Res
     }
     let _room = match edge.headers.admit(request.headers()) {
         Ok(room) => room,
-        Err(why) => return refused(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8, &why),
+        Err(why) => return refused(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8, why.message()),
     };
     let mut stopping = edge.stopping;
     let over = async {

@@ -7,7 +7,7 @@ use prost_reflect::DynamicMessage;
 use tonic::{Code, Status};
 
 use super::{json, request::has, routes::POOL};
-use crate::api::status::RpcStatus;
+use crate::base::status::RpcStatus;
 
 /// How JSON is written, and how that of the request is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,9 +19,9 @@ use tonic::{Code, Status};
 use crate::api::{
     checks::dynamic_config::DynamicConfig,
     http::Http,
-    status::RpcStatus,
     testing::{Fake, NAMESPACE, NAMESPACE_ID, OTHER, RUN_ID, namespace, signed},
 };
+use crate::base::status::RpcStatus;
 
 pub(super) fn start() -> StartWorkflowExecutionRequest {
     StartWorkflowExecutionRequest {
