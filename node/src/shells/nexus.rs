@@ -6,6 +6,7 @@
 
 pub mod call;
 pub mod external;
+mod room;
 
 use std::time::Duration;
 

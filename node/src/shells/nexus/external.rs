@@ -4,9 +4,8 @@
 //! bytes of its answer.
 
 use std::{
-    collections::HashMap,
     net::ToSocketAddrs as _,
-    sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak},
+    sync::{Arc, LazyLock, OnceLock},
     time::Duration,
 };
 
@@ -33,12 +32,12 @@ use everlog_proto::{
 use http::{HeaderMap, StatusCode};
 use reqwest::{Client, Url, dns, redirect::Policy};
 use serde::Deserialize;
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 
-use super::call::{USER_AGENT, call_error, failed, is_retryable, kept};
+use super::{
+    call::{USER_AGENT, call_error, failed, is_retryable, kept},
+    room::Room,
+};
 use crate::{
     api::{
         checks::{addresses, dynamic_config::DynamicConfig},
@@ -54,48 +53,16 @@ const CALLBACK_ANSWER_BYTES_MAX: usize = 64 << 10;
 const REASON_CHARS_MAX: usize = 500;
 /// Connections that are kept for the host of an endpoint while nothing is asked of it.
 const IDLE_CONNECTIONS_MAX: usize = 8;
-/// One destination gets this part of the room, so that a silent one leaves room for the others.
-const DESTINATION_PART: usize = 4;
 /// Each look-up of a name holds one of the threads that also read the tables.
 const LOOK_UPS_MAX: usize = 64;
-static LOOK_UPS: Semaphore = Semaphore::const_new(LOOK_UPS_MAX);
-static LOOK_UPS_OF_NAME: LazyLock<Shares> = LazyLock::new(|| Shares::of_room(LOOK_UPS_MAX));
+static LOOK_UPS: LazyLock<Room> = LazyLock::new(|| Room::new(LOOK_UPS_MAX));
 
 pub struct External {
     dynamic: Arc<DynamicConfig>,
     /// By receiver, without TLS and with it. Each is made when it is first needed: a machine may have no certificates.
     clients: [[OnceLock<Client>; 2]; 2],
-    /// Connections must not take the files that the log needs.
-    room: Semaphore,
-    /// By scheme, host and port.
-    shares: Shares,
-}
-
-/// Equal parts of some room, by name. A share lives while somebody has a place in it, or waits for one.
-struct Shares {
-    places: usize,
-    by_name: Mutex<HashMap<String, Weak<Semaphore>>>,
-}
-
-impl Shares {
-    fn of_room(places: usize) -> Shares {
-        Shares { places: places.div_ceil(DESTINATION_PART), by_name: Mutex::default() }
-    }
-
-    fn of(&self, name: String) -> Arc<Semaphore> {
-        let mut shares = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(share) = shares.get(&name).and_then(Weak::upgrade) {
-            return share;
-        }
-        if shares.len() == shares.capacity() {
-            shares.retain(|_, share| share.strong_count() > 0);
-            let in_use = shares.len();
-            shares.reserve(in_use);
-        }
-        let share = Arc::new(Semaphore::new(self.places));
-        shares.insert(name, Arc::downgrade(&share));
-        share
-    }
+    /// By scheme, host and port. Connections must not take the files that the log needs.
+    room: Room,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -110,8 +77,7 @@ struct Resolver;
 impl dns::Resolve for Resolver {
     fn resolve(&self, name: dns::Name) -> dns::Resolving {
         Box::pin(async move {
-            let share = LOOK_UPS_OF_NAME.of(name.as_str().to_owned());
-            let turn = (share.acquire_owned().await?, LOOK_UPS.acquire().await?);
+            let turn = LOOK_UPS.place(name.as_str().to_owned()).await;
             let found = tokio::task::spawn_blocking(move || {
                 let _turn = turn;
                 (name.as_str(), 0).to_socket_addrs()
@@ -145,13 +111,7 @@ fn lasting(message: impl Into<String>) -> Fault {
 
 impl External {
     pub fn new(dynamic: Arc<DynamicConfig>) -> External {
-        let places = files::outgoing_max();
-        External {
-            dynamic,
-            clients: Default::default(),
-            room: Semaphore::new(places),
-            shares: Shares::of_room(places),
-        }
+        External { dynamic, clients: Default::default(), room: Room::new(files::outgoing_max()) }
     }
 
     /// Starts or cancels an operation at the endpoint with this URL.
@@ -266,10 +226,8 @@ impl External {
             |error: reqwest::Error| passing(format!("{:#}", anyhow::Error::from(error.without_url())));
         let client = self.client(receiver, url.scheme() == "https").map_err(fault)?;
         let until = Instant::now() + within;
-        let share = self.share(&url);
-        // In this order: who waits for its share keeps no other destination waiting.
-        let room = timeout(within / 4, async { (share.acquire().await, self.room.acquire().await) }).await;
-        let _room = room.map_err(|_| passing("too many requests to other servers are under way"))?;
+        let place = timeout(within / 4, self.room.place(url.origin().ascii_serialization())).await;
+        let _place = place.map_err(|_| passing("too many requests to other servers are under way"))?;
         let within = until - Instant::now();
         let mut response =
             client.post(url).headers(headers).body(body).timeout(within).send().await.map_err(fault)?;
@@ -282,10 +240,6 @@ impl External {
             answer.body.extend_from_slice(if answer.is_cut { &[] } else { &chunk });
         }
         Ok(answer)
-    }
-
-    fn share(&self, url: &Url) -> Arc<Semaphore> {
-        self.shares.of(url.origin().ascii_serialization())
     }
 
     fn client(&self, receiver: Receiver, has_tls: bool) -> reqwest::Result<&Client> {
@@ -467,12 +421,6 @@ mod tests {
             ask("endless", 60_000).await.is_ok_and(|answer| answer.is_cut && answer.body.len() <= 10_000)
         );
         assert!(ask("silent", 50).await.is_err_and(|fault| fault.retryable));
-        let _all = external.room.acquire_many(files::outgoing_max() as u32).await;
-        assert!(
-            ask("moved", 50)
-                .await
-                .is_err_and(|fault| fault.retryable && fault.message.starts_with("too many"))
-        );
     }
 
     #[tokio::test]
@@ -487,21 +435,9 @@ mod tests {
             let within = Duration::from_millis(millis);
             external.send(Receiver::Callback, url(host), HeaderMap::new(), Vec::new(), within, 10_000)
         };
-        let share = external.share(&url("localhost").join("another/path").unwrap());
-        let places = share.available_permits();
-        assert!(places < external.room.available_permits());
-        let _all = share.acquire_many(places as u32).await;
+        let _all = external.room.fill(&format!("http://localhost:{port}"));
         let refused = ask("localhost", 50).await;
         assert!(refused.is_err_and(|fault| fault.retryable && fault.message.starts_with("too many")));
         assert!(ask("127.0.0.1", 60_000).await.is_ok_and(|answer| answer.status == StatusCode::OK));
-    }
-
-    #[test]
-    fn shares_that_nobody_uses_are_forgotten() {
-        let external = External::new(Arc::default());
-        for host in 0..1000 {
-            drop(external.share(&Url::parse(&format!("http://host{host}/")).unwrap()));
-        }
-        assert!(external.shares.by_name.lock().unwrap().len() < 100);
     }
 }
