@@ -7,7 +7,7 @@ from harness import cargo
 from harness.report import Result, selected
 
 from . import ON_A_CLUSTER, ON_ONE_NODE
-from . import advice, at_rest, audit, clients, credentials, events, quotas, roles, switch  # noqa
+from . import advice, at_rest, audit, callbacks, clients, credentials, events, quotas, roles, switch  # noqa
 from .site import Site
 
 

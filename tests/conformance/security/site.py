@@ -39,6 +39,7 @@ groups_claim = "realm_access.roles"
 refresh_seconds = 1
 [dynamic]
 "system.enableCrossNamespaceCommands" = true
+"callback.allowedAddresses" = '[{{"Pattern": "127.0.0.1:*"}}]'
 """
 
 
@@ -110,6 +111,7 @@ class SecureNode(Node):
         self.http, self.ui = free_address(), free_address()
         self.config = site.folder / f"{self.name}.toml"
         self.config.write_text("")
+        self.env = {"SSL_CERT_FILE": site.files(self.name)[2], "NO_PROXY": "127.0.0.1"}
         self.certify()
 
     def certify(self):
