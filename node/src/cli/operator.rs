@@ -45,7 +45,9 @@ impl AnyNode {
                     names: Vec::new(),
                 };
                 peer::dial_with(Tls::new(Some(&config), "h2")?);
-                "The node may not accept the certificate in --tls-cert: its log says so then"
+                "The node may not accept the certificate in --tls-cert. It must be valid, come from the nodes' \
+                 authority and have a name that the peer port demands, as one of `everlog cert operator` does. \
+                 The node logs why it refuses a connection, unless it has just logged another"
             }
             _ => anyhow::bail!("--tls-cert, --tls-key and --tls-ca go together"),
         };

@@ -2,7 +2,7 @@
 
 from harness.cluster import until
 
-from . import cluster_case
+from . import case, cluster_case
 
 CREATE_KEY = ("key", "create", "ci", "--role", "default:read")
 
@@ -18,3 +18,9 @@ def cluster_is_not_formed(site):
     node.secure()
     node.start()
     until_advised(site, "everlog cluster init")
+
+
+@case
+def certificate_is_not_an_operators(site):
+    certificate, key, _ = site.files("write")
+    until_advised(site, "everlog cert operator", "--tls-cert", certificate, "--tls-key", key)
