@@ -43,6 +43,17 @@ def workflow(t, name):
     }
 
 
+def refused_or_admitted(t, call, workflow_id, update):
+    """Records the refusal of an update, or that it waits for a worker. Only the server's answers tell which."""
+    update_id = update["request"]["meta"]["update_id"]
+    t.until(lambda: call.future.done() or t.known_update(update_id, workflow_id), "the refusal or the admission")
+    if call.future.done():
+        call.join()
+    else:
+        t.note("update", "admitted")
+        call.cancel()
+
+
 @script(seconds=3)
 def starts(t):
     """Of workflows that are started."""
@@ -84,8 +95,8 @@ def starts_with_updates(t):
 
     def call(path, size, start, update):
         t.note(path, size)
-        operations = [{"start_workflow": start}, {"update_workflow": update}]
-        t.call("ExecuteMultiOperation", operations=operations, timeout=1)
+        begun = t.multi({"start_workflow": start}, {"update_workflow": update})
+        refused_or_admitted(t, begun, start["workflow_id"], update)
 
     for path in ("workflow_type.name", "task_queue.name", "identity", "request_id"):
         for size in around(ID_BYTES_MAX):
@@ -95,9 +106,12 @@ def starts_with_updates(t):
         for size in around(ID_BYTES_MAX):
             start, update = both(f"{path}-{size}")
             call(path, size, start, placed(update, path, text_of(t, size)))
+    # A caller who goes on waiting meets its deadline.
+    start, update = both("waits")
+    t.multi({"start_workflow": start}, {"update_workflow": update}, timeout=1).join()
 
 
-@script(seconds=10)
+@script(seconds=5)
 def messages(t):
     """Of signals, cancel requests, queries and updates. Nobody answers the latter two."""
     t.start()
@@ -113,13 +127,12 @@ def messages(t):
 
     each_length(t, "QueryWorkflow", "query.query_type", asked, timeout=1)
     stage = {"wait_policy": {"lifecycle_stage": "UPDATE_WORKFLOW_EXECUTION_LIFECYCLE_STAGE_ACCEPTED"}}
-    all_lengths(
-        t,
-        "UpdateWorkflowExecution",
-        ("request.meta.update_id", "request.input.name", "request.meta.identity"),
-        lambda name: {**named, **stage, "request": update_body(name)},
-        timeout=1,
-    )
+    for path in ("request.meta.update_id", "request.input.name", "request.meta.identity"):
+        for size in around(ID_BYTES_MAX):
+            t.note(path, size)
+            update = {**named, **stage, "request": update_body(f"{path}-{size}")}
+            update = placed(update, path, text_of(t, size, path))
+            refused_or_admitted(t, t.background("UpdateWorkflowExecution", **update), t.id, update)
     reference = {"update_ref": {**named, "update_id": "nobody"}, **stage}
     all_lengths(t, "PollWorkflowExecutionUpdate", ("update_ref.update_id", "identity"), reference)
 
@@ -218,7 +231,7 @@ def polls(t):
     for size in around(ID_BYTES_MAX):
         queue = text_of(t, size, "queue")
         t.start(t.other(f"queue-{size}"), task_queue={"name": queue})
-        t.poll(queue, timeout=3)
+        t.poll(queue)
 
     def taken(name):
         queued(name)
@@ -283,11 +296,21 @@ def polls_of_operations(t):
         )
         return {"task_queue": {"name": nexus_queue(t)}}
 
-    all_lengths(t, "PollNexusTaskQueue", ("identity", "worker_instance_key"), queued)
+    def success(task):
+        return {"task_token": task.task_token, "response": {"start_operation": {"sync_success": {}}}}
+
+    for path in ("identity", "worker_instance_key"):
+        for size in around(ID_BYTES_MAX):
+            poll = queued(f"{path}-{size}")
+            t.note(path, size)
+            task = t.call("PollNexusTaskQueue", **placed(poll, path, text_of(t, size, path)))
+            if task is None:
+                task = t.quiet("PollNexusTaskQueue", **poll)
+            # A task without an answer comes again after ten seconds, and a later poll would get it.
+            t.quiet("RespondNexusTaskCompleted", **success(task))
 
     def taken(name):
-        task = t.quiet("PollNexusTaskQueue", **queued(name))
-        return {"task_token": task.task_token, "response": {"start_operation": {"sync_success": {}}}}
+        return success(t.quiet("PollNexusTaskQueue", **queued(name)))
 
     each_length(t, "RespondNexusTaskCompleted", "identity", lambda name: taken(f"done-{name}"))
 
