@@ -257,17 +257,20 @@ def behind_a_broken_task(t):
     t.ask().join()
 
 
-@script(seconds=6)
+@script(seconds=4)
 def before_the_first_task(t):
     """A first task that is due before the caller's deadline carries the query; one that is due later does not."""
-    t.start(workflow_start_delay=seconds(AMPLE + 2))
-    t.ask(timeout=2).join()
+    t.start(workflow_start_delay=seconds(AMPLE))
     query = t.ask(timeout=20)
+    t.settle()  # After a stall the task is due, and the poll must not overtake the query.
     task = t.poll()
     t.complete(task, start_timer(), query_results={name: answered("here") for name in task.queries})
     query.join()
     t.start(t.other("later"), workflow_start_delay=seconds(50))
     t.ask(workflow_id=t.other("later"), timeout=60).join()
+    # Within the thirty seconds that a query may wait, so the caller's deadline decides.
+    t.start(t.other("soon"), workflow_start_delay=seconds(28))
+    t.ask(workflow_id=t.other("soon"), timeout=12).join()
 
 
 @script(seconds=2)
@@ -332,8 +335,9 @@ def nobody_polls(t):
     t.ask(timeout=0.7).join()
     t.signal()
     t.ask(timeout=2).join()
+    t.settle()  # The server gives the query up later than its caller, and the task must not carry it.
     t.step(complete_workflow())
-    query = t.ask(timeout=5)
+    query = t.ask()
     t.answer(t.poll())
     query.join()
 

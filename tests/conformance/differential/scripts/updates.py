@@ -534,6 +534,8 @@ def rejected_by_a_sticky_worker_to_be(t):
 def with_a_query(t):
     """A query and an update in one task."""
     resting(t)
+    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    t.signal()
     update = t.update()
     t.until_admitted()
     query = t.ask()
@@ -545,10 +547,10 @@ def with_a_query(t):
     query.join()
 
 
-@script(seconds=3)
+@script
 def during_a_start_delay(t):
     """A workflow that has not begun."""
-    t.start(workflow_start_delay=seconds(AMPLE))
+    t.start(workflow_start_delay=seconds(600))
     update = t.update()
     t.until_admitted()
     t.describe()
