@@ -344,6 +344,15 @@ class Case:
         self.complete(task, *commands, **fields)
         return task
 
+    def step_and_hold(self, *commands):
+        """Completes a workflow task and returns the next, which a signal brings about.
+
+        It starts with the completion, so nothing that the commands set off can come before it.
+        """
+        task = self.poll()
+        self.signal()
+        return self.complete(task, *commands, return_new_workflow_task=True).workflow_task
+
     def quiet_poll(self):
         """Takes a workflow task without recording it."""
         return self.quiet("PollWorkflowTaskQueue", **self.with_queue(None, {}))

@@ -233,11 +233,14 @@ def attached(t):
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
+    # Each task is answered at once: its call ends after ten seconds.
     one = poll_nexus(t)
+    go_on(t, one)
     another = t.other("another")
-    t.start(another)
-    t.step(schedule_operation(t))
+    t.start(another, task_queue={"name": t.queue_of("another")})
+    handler_step(t, schedule_operation(t), name="another")
     two = poll_nexus(t)
+    go_on(t, two)
     start_handler(t, [callback_of(one)], request_id="first")
     options = {"attach_request_id": True, "attach_completion_callbacks": True, "attach_links": True}
     again = {
@@ -246,8 +249,6 @@ def attached(t):
     }
     start_handler(t, [callback_of(two)], request_id="second", **again)
     start_handler(t, [callback_of(two)], request_id="second", **again)
-    go_on(t, one)
-    go_on(t, two)
     t.until_event("NEXUS_OPERATION_STARTED")
     t.until_event("NEXUS_OPERATION_STARTED", workflow_id=another)
     t.describe(t.other(HANDLER))

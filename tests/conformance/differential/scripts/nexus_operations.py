@@ -2,7 +2,7 @@
 
 import time
 
-from ..case import AMPLE, script
+from ..case import AMPLE, PATIENT, script
 from ..commands import complete_workflow, failure, payload, seconds
 from ..nexus import (
     cancel_operation,
@@ -11,6 +11,7 @@ from ..nexus import (
     fail_with,
     go_on,
     handler_failure,
+    nexus_queue,
     pending,
     poll_nexus,
     respond,
@@ -249,14 +250,15 @@ def cancel_of_what_is_over(t):
 def buffered(t):
     """What happens while a workflow task runs is written behind it, ends of operations last."""
     endpoint(t)
-    t.start()
-    t.step(schedule_operation(t))
-    one = poll_nexus(t)
-    t.signal("more")
-    t.step(schedule_operation(t, "other"))
-    two = poll_nexus(t)
-    t.signal("first")
-    task = t.poll()
+    t.start(workflow_task_timeout=PATIENT)
+    # The calls of the handler end after ten seconds, so nothing else is done while they last.
+    task = t.step_and_hold(schedule_operation(t), schedule_operation(t, "other"))
+    polled = [t.quiet("PollNexusTaskQueue", task_queue={"name": nexus_queue(t)}) for _ in range(2)]
+    # Which of them comes first is chance.
+    by_name = {each.request.start_operation.operation: each for each in polled}
+    one, two = by_name["work"], by_name["other"]
+    for each in (one, two):
+        t.record("PollNexusTaskQueue", t.renderer.message(each))
     succeed(t, one)
     go_on(t, two)
     t.until(lambda: len(pending(t)) == 1, "an operation to end")
