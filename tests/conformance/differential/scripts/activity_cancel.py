@@ -136,7 +136,8 @@ def time_out_after_the_request(t):
     """A time-out after the request for cancellation is not retried."""
     t.start()
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE)))
-    t.poll_activity()
     t.signal()
-    t.step(cancel_activity(5))
+    task = t.poll()
+    t.poll_activity()
+    t.complete(task, cancel_activity(5))
     t.step(complete_workflow())

@@ -1,6 +1,6 @@
 """The four time-outs of an activity, and the failures that they become."""
 
-from ..case import AMPLE, script
+from ..case import AMPLE, PATIENT, script
 from ..commands import complete_workflow, failure, payloads, schedule_activity, seconds
 
 ONCE = {"maximum_attempts": 1}
@@ -167,11 +167,11 @@ def schedule_to_start_while_backing_off(t):
 @script(seconds=4)
 def behind_a_started_task(t):
     """A time-out that meets a started workflow task is buffered like a completion."""
-    t.start()
+    t.start(workflow_task_timeout=PATIENT)
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=ONCE))
-    t.poll_activity()
     t.signal("first")
     task = t.poll()
+    t.poll_activity()
     t.until(lambda: not t.pending_activities(), "the activity to time out")
     t.signal("second")
     t.complete(task)

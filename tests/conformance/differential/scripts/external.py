@@ -142,9 +142,10 @@ def the_current_run_is_meant(t):
     other(t)
     task = t.poll(t.queue_of("other"))
     queue = {"name": t.queue_of("other")}
-    t.complete(task, continue_as_new(t, task_queue=queue, backoff_start_interval=seconds(AMPLE)))
     t.start()
-    t.step(signal_external(t))
+    own = t.poll()
+    t.complete(task, continue_as_new(t, task_queue=queue, backoff_start_interval=seconds(AMPLE)))
+    t.complete(own, signal_external(t))
     t.until_event("EXTERNAL_WORKFLOW_EXECUTION_SIGNALED")
     t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=t.other("other"))
     t.step(complete_workflow())

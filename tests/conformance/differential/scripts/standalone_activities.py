@@ -336,7 +336,7 @@ def other_run(t):
 @script(seconds=4)
 def delayed(t):
     """A start delay puts the first attempt off."""
-    limits = {"schedule_to_start_timeout": seconds(5), "schedule_to_close_timeout": seconds(7)}
+    limits = {"schedule_to_start_timeout": seconds(50), "schedule_to_close_timeout": seconds(70)}
     start(t, start_delay=seconds(AMPLE), **limits)
     describe(t)
     task = t.poll_activity()

@@ -1,6 +1,6 @@
 """Timers, markers, and what a workflow may change about itself."""
 
-from ..case import AMPLE, script
+from ..case import AMPLE, PATIENT, script
 from ..commands import (
     cancel_timer,
     command,
@@ -19,7 +19,7 @@ from ..commands import (
 def timer_is_cancelled(t):
     """A cancelled timer is written as such and never fires; its id is free again."""
     t.start()
-    t.step(start_timer("t", after=AMPLE))
+    t.step(start_timer("t"))
     t.signal()
     t.step(cancel_timer("t"))
     t.signal()
@@ -65,10 +65,8 @@ def timer_with_metadata(t):
 @script(seconds=4)
 def timer_fires_behind_a_started_task(t):
     """A firing that meets a started task is written after its completion."""
-    t.start()
-    t.step(start_timer("t", after=AMPLE))
-    t.signal()
-    task = t.poll()
+    t.start(workflow_task_timeout=PATIENT)
+    task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
     t.settle()
     t.signal("after the firing")

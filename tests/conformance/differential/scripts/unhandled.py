@@ -1,6 +1,6 @@
 """A workflow cannot close over something that it has not seen."""
 
-from ..case import AMPLE, script
+from ..case import AMPLE, PATIENT, script
 from ..commands import (
     cancel_timer,
     cancel_workflow,
@@ -94,10 +94,8 @@ def on_the_second_attempt(t):
 @script(seconds=4)
 def timer_fired_but_buffered(t):
     """Cancelling a timer that fired behind the task removes the firing, so the workflow can close."""
-    t.start()
-    t.step(start_timer("t", after=AMPLE))
-    t.signal()
-    task = t.poll()
+    t.start(workflow_task_timeout=PATIENT)
+    task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
     t.settle()  # A firing that is only buffered is shown nowhere.
     t.complete(task, cancel_timer("t"), complete_workflow())
@@ -106,10 +104,8 @@ def timer_fired_but_buffered(t):
 @script(seconds=4)
 def timer_fired_and_not_cancelled(t):
     """A firing that the workflow has not seen keeps it from closing."""
-    t.start()
-    t.step(start_timer("t", after=AMPLE))
-    t.signal()
-    task = t.poll()
+    t.start(workflow_task_timeout=PATIENT)
+    task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
     t.settle()
     t.complete(task, complete_workflow())
