@@ -593,12 +593,12 @@ fn watch_readiness(
         true => Ok(()),
         false => Err("the cluster is not formed yet".to_owned()),
     });
-    let of = groups.clone();
-    health.check("recovered", move || of.recovering().borrow().clone().map_or(Ok(()), Err));
-    let (of, me, operator) = (groups.clone(), peers.identity().node_id, fitness.clone());
+    let checked = groups.clone();
+    health.check("recovered", move || checked.recovering().borrow().clone().map_or(Ok(()), Err));
+    let (checked, me, operator) = (groups.clone(), peers.identity().node_id, fitness.clone());
     health.check("member", move || {
         operator.check(Cause::Operator).and(operator.check(Cause::Network))?;
-        if of.members().contains_key(&me) { Ok(()) } else { Err("the node is no member yet".to_owned()) }
+        if checked.members().contains_key(&me) { Ok(()) } else { Err("the node is no member yet".to_owned()) }
     });
     let clock = fitness.clone();
     health.check("clock", move || clock.check(Cause::Clock));
@@ -607,13 +607,13 @@ fn watch_readiness(
         Some(trouble) => Err(trouble.why),
         None => fitness.check(Cause::Disk),
     });
-    let (of, peers) = (groups.clone(), peers.clone());
+    let (checked, peers) = (groups.clone(), peers.clone());
     health.check("leaders", move || {
-        shards_where(&of, "shards without a leader", |group| !is_led(group, &peers))
+        shards_where(&checked, "shards without a leader", |group| !is_led(group, &peers))
     });
-    let of = groups.clone();
+    let checked = groups.clone();
     health.check("applied", move || {
-        shards_where(&of, "shards that are behind", |group| {
+        shards_where(&checked, "shards that are behind", |group| {
             let status = group.status();
             // Nobody waits for a shard that is on its way here.
             let is_needed = group.id() == 0 || status.voters.contains(&me);

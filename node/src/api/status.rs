@@ -208,8 +208,12 @@ pub fn no_room() -> Status {
     )
 }
 
-pub fn over_quota(of: &str, cause: ResourceExhaustedCause) -> Status {
-    exhausted(format!("namespace {of} limit exceeded").as_str(), cause, ResourceExhaustedScope::Namespace)
+pub fn over_quota(resource: &str, cause: ResourceExhaustedCause) -> Status {
+    exhausted(
+        format!("namespace {resource} limit exceeded").as_str(),
+        cause,
+        ResourceExhaustedScope::Namespace,
+    )
 }
 
 pub fn too_many_polls() -> Status {

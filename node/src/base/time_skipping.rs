@@ -31,7 +31,7 @@ pub enum Skips {
 pub struct TimeSkipping {
     clock: Clock,
     skips: Skips,
-    state: Mutex<State>,
+    state: Mutex<SkippingState>,
     /// Who sleeps looks at the clock again, and whoever skips looks at the locks.
     changes: watch::Sender<()>,
     /// Whether nothing can happen any more by itself, though somebody waits.
@@ -39,7 +39,7 @@ pub struct TimeSkipping {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct SkippingState {
     locks: u32,
     /// Clients that wait for the result of a workflow.
     waiting: u32,
@@ -87,7 +87,7 @@ impl Drop for LockAgain<'_> {
 impl TimeSkipping {
     pub fn new(clock: Clock, skips: Skips) -> TimeSkipping {
         let locks = u32::from(skips != Skips::Always);
-        let state = State { locks, ..State::default() };
+        let state = SkippingState { locks, ..SkippingState::default() };
         TimeSkipping {
             clock,
             skips,
@@ -97,7 +97,7 @@ impl TimeSkipping {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SkippingState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -167,7 +167,7 @@ impl TimeSkipping {
         self.is_held(&self.state())
     }
 
-    fn is_held(&self, state: &State) -> bool {
+    fn is_held(&self, state: &SkippingState) -> bool {
         state.locks > 0 && (state.waiting == 0 || self.skips != Skips::ForResults)
     }
 

@@ -125,8 +125,8 @@ impl Groups {
             closed: Arc::default(),
             recovering: watch::Sender::new(None),
         };
-        let (all, of) = (Arc::downgrade(&groups.inner), Arc::downgrade(store));
-        tokio::spawn(purge::purge(all, of, config.snapshot_keep_entries));
+        let (all, weak_store) = (Arc::downgrade(&groups.inner), Arc::downgrade(store));
+        tokio::spawn(purge::purge(all, weak_store, config.snapshot_keep_entries));
         groups.report(metrics);
         Ok(groups)
     }

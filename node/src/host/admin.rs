@@ -93,8 +93,8 @@ impl proto::admin_server::Admin for Admin {
             removed: self.folder.removed().into_iter().collect(),
             reaches: self.peers.reached(),
             feature_level: everlog_engine::cluster::FEATURE_LEVEL,
-            disk_free_bytes: self.disk_space.here().free,
-            disk_size_bytes: self.disk_space.here().all,
+            disk_free_bytes: self.disk_space.local().free,
+            disk_size_bytes: self.disk_space.local().all,
             short_of_room: self.disk_space.is_short_here(),
             misses: if self.folder.initialized() {
                 String::new()

@@ -35,18 +35,18 @@ const CERTAIN_AFTER_JUMP: Duration = Duration::from_secs(3600);
 
 /// What another node's clock said.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct ClockSample {
     /// What it said when our clock was made, by what it says now.
     at_origin: Nanos,
     error: Nanos,
     at: Instant,
 }
 
-impl Heard {
+impl ClockSample {
     /// The more exact of two readings, as long as both can be true: clocks are set.
-    fn or_later(self, later: Heard) -> Heard {
+    fn or_later(self, later: ClockSample) -> ClockSample {
         let fits = (self.at_origin - later.at_origin).abs() <= self.error + later.error;
-        if fits && self.error < later.error { Heard { at: later.at, ..self } } else { later }
+        if fits && self.error < later.error { ClockSample { at: later.at, ..self } } else { later }
     }
 }
 
@@ -61,7 +61,7 @@ pub async fn compare(clock: Clock, groups: Groups, peers: Peers, fitness: Fitnes
     let help = "Seconds by which a peer's clock is ahead of this node's";
     metrics.register(|registry| registry.register("clock_offset_seconds", help, offsets.clone()));
     let me = peers.identity().node_id;
-    let mut heard = BTreeMap::<u64, Heard>::new();
+    let mut heard = BTreeMap::<u64, ClockSample>::new();
     let mut steering = Steering::new();
     loop {
         let mut members = groups.voters();
@@ -72,7 +72,7 @@ pub async fn compare(clock: Clock, groups: Groups, peers: Peers, fitness: Fitnes
         }
         heard.retain(|node, heard| members.contains(node) && heard.at.elapsed() < FORGOTTEN_AFTER);
         let ours = clock.machine_at_origin();
-        let reading = |heard: &Heard| Reading { ahead: heard.at_origin - ours, error: heard.error };
+        let reading = |heard: &ClockSample| Reading { ahead: heard.at_origin - ours, error: heard.error };
         offsets.clear();
         for (peer, heard) in &heard {
             offsets.get_or_create(&Of { peer: *peer }).set(reading(heard).ahead as f64 / 1e9);
@@ -91,11 +91,11 @@ pub async fn compare(clock: Clock, groups: Groups, peers: Peers, fitness: Fitnes
     }
 }
 
-async fn ask(clock: &Clock, peers: &Peers, node: u64) -> Option<(u64, Heard)> {
+async fn ask(clock: &Clock, peers: &Peers, node: u64) -> Option<(u64, ClockSample)> {
     let before = clock.passed();
     let said = peers.machine_time(node).await.ok()?;
     let error = (clock.passed() - before) / 2;
-    Some((node, Heard { at_origin: said.0 - before - error, error, at: Instant::now() }))
+    Some((node, ClockSample { at_origin: said.0 - before - error, error, at: Instant::now() }))
 }
 
 /// Moves the time that is given out, and says why.
@@ -180,8 +180,8 @@ mod tests {
 
     const SECOND: Nanos = 1_000_000_000;
 
-    fn heard(at_origin: Nanos, error: Nanos) -> Heard {
-        Heard { at_origin, error, at: Instant::now() }
+    fn heard(at_origin: Nanos, error: Nanos) -> ClockSample {
+        ClockSample { at_origin, error, at: Instant::now() }
     }
 
     #[test]

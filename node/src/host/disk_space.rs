@@ -74,7 +74,7 @@ impl Space {
 }
 
 impl DiskSpace {
-    pub fn here(&self) -> Space {
+    pub fn local(&self) -> Space {
         *self.inner.here.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

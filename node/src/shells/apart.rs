@@ -257,7 +257,7 @@ pub fn of_shard(router: &Router, shard: u16) -> Vec<Apart> {
         .register()
         .all()
         .iter()
-        .filter(|(of, _)| *of == shard)
+        .filter(|(owner, _)| *owner == shard)
         .map(|(_, apart)| (**apart).clone())
         .collect()
 }

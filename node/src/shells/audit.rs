@@ -153,11 +153,11 @@ pub async fn read(
         barrier::committed_here(router, shard).await?;
         return page(router, shard, cursor, Time::NEVER).await;
     }
-    let of = |shard| {
+    let read_shard = |shard| {
         messages::send(router, shard, NodeMessage::Audit { shard: Some(shard), cursor: cursor.clone() })
     };
     let mut all = Vec::new();
-    for reply in futures::future::try_join_all(router.shards().map(of)).await? {
+    for reply in futures::future::try_join_all(router.shards().map(read_shard)).await? {
         let NodeReply::Audit(records) = reply else { return Err(misfit()) };
         all.extend(records);
     }

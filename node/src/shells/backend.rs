@@ -117,7 +117,7 @@ impl NodeBackend {
     /// A page of a list, and the token of the next one if there is one.
     async fn page_of(
         &self,
-        of: Listed,
+        listed: Listed,
         namespace_id: &str,
         query: &str,
         page_size: usize,
@@ -126,7 +126,7 @@ impl NodeBackend {
         let token = PageToken::decode(token)?.unwrap_or_else(|| PageToken::first(self.router.clock().time()));
         let (after, now) = (token.after.clone(), Some(token.now));
         let query =
-            ListQuery { after, purpose: Purpose::List, now, ..ListQuery::new(of, namespace_id, query) };
+            ListQuery { after, purpose: Purpose::List, now, ..ListQuery::new(listed, namespace_id, query) };
         let filter = list::parse(&self.router, &query)?;
         let most = token.rows_max(&filter, page_size);
         if most == 0 {
@@ -138,9 +138,9 @@ impl NodeBackend {
         Ok((rows.map_err(|error| Reject::Internal(error.to_string()))?, next))
     }
 
-    async fn counted(&self, of: Listed, namespace_id: &str, query: &str) -> Result<Counts, CallError> {
+    async fn counted(&self, listed: Listed, namespace_id: &str, query: &str) -> Result<Counts, CallError> {
         let now = Some(self.router.clock().time());
-        let query = ListQuery { purpose: Purpose::Count, now, ..ListQuery::new(of, namespace_id, query) };
+        let query = ListQuery { purpose: Purpose::Count, now, ..ListQuery::new(listed, namespace_id, query) };
         Ok(list::count_of_cluster(&self.router, query).await?)
     }
 }

@@ -287,10 +287,10 @@ fn deleted(cluster: &Cluster, now: Time) -> Vec<String> {
 
 /// Deletes what a namespace has. Whether nothing is left.
 async fn empty(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
-    let every = |of| {
+    let every = |listed| {
         // Else workflows with a division would be left out, and stay for ever.
-        let query = if of == Listed::Workflows { ALL_DIVISIONS } else { "" };
-        ListQuery { most: PAGE_TARGETS_MAX, ..ListQuery::new(of, namespace_id, query) }
+        let query = if listed == Listed::Workflows { ALL_DIVISIONS } else { "" };
+        ListQuery { most: PAGE_TARGETS_MAX, ..ListQuery::new(listed, namespace_id, query) }
     };
     let schedules = list::of_cluster(router, every(Listed::Schedules)).await?;
     for row in schedules.rows.iter().filter_map(|row| Row::decode(&row.row).ok()) {

@@ -132,8 +132,8 @@ pub async fn count_open(router: Router) {
         tokio::time::sleep(OPEN_COUNTED_EVERY).await;
         let (router, cluster) = (router.clone(), router.cluster().borrow().clone());
         let count = move || {
-            let of = |id: &String| Some(([namespace(&cluster, id)], list::open_here(&router, id)?));
-            cluster.namespaces.keys().filter_map(of).collect::<Vec<_>>()
+            let open_runs = |id: &String| Some(([namespace(&cluster, id)], list::open_here(&router, id)?));
+            cluster.namespaces.keys().filter_map(open_runs).collect::<Vec<_>>()
         };
         let counts = tokio::task::spawn_blocking(count).await.unwrap_or_default();
         figure.clear();

@@ -183,7 +183,7 @@ impl Sim {
 
     pub fn attempt_acts(&mut self, index: usize, number: usize) {
         let attempt = self.activities[index].attempts[number].clone();
-        let of = AttemptRef::Token(attempt.token);
+        let reference = AttemptRef::Token(attempt.token);
         let identity = "worker".to_owned();
         let request = if attempt.fails {
             let info = ApplicationFailureInfo::default();
@@ -193,11 +193,11 @@ impl Sim {
                 ..Failure::default()
             });
             let request = RespondActivityTaskFailedRequest { failure, identity, ..Default::default() };
-            StandaloneRequest::FailActivity { of, request: Box::new(request) }
+            StandaloneRequest::FailActivity { reference, request: Box::new(request) }
         } else {
             let result = Some(payloads(&format!("result-{number}")));
             let request = RespondActivityTaskCompletedRequest { result, identity, ..Default::default() };
-            StandaloneRequest::CompleteActivity { of, request: Box::new(request) }
+            StandaloneRequest::CompleteActivity { reference, request: Box::new(request) }
         };
         self.tell_activity(index, request, About::Attempt(number));
     }

@@ -203,16 +203,16 @@ impl Sim {
         }
         let now = self.now;
         let patience = self.random.millis(4_000, 12_000);
-        let of = &mut self.workers[worker];
-        let poll = of.next_poll;
-        of.next_poll += 1;
-        of.polls[slot] = Some(poll);
+        let process = &mut self.workers[worker];
+        let poll = process.next_poll;
+        process.next_poll += 1;
+        process.polls[slot] = Some(poll);
         let kind = SLOTS[slot];
-        let name = if kind == QueueKind::Sticky { of.sticky_queue() } else { QUEUE.to_owned() };
+        let name = if kind == QueueKind::Sticky { process.sticky_queue() } else { QUEUE.to_owned() };
         let key = QueueKey::unversioned(NAMESPACE, &name, kind);
         let by = PollBy { worker, life, slot, poll };
         let poller = Box::new(Poller {
-            identity: of.identity(),
+            identity: process.identity(),
             request_id: format!("{worker}.{life}.{slot}.{poll}"),
             deadline: Some(now + patience),
             ..Poller::default()
@@ -421,17 +421,17 @@ impl Sim {
         let run_id = token.run.run_id.to_string();
         let closes = closes(&advance.commands);
         let (inline, inlines) = (self.settings.inline_tasks, self.random.chance(0.7));
-        let of = &mut self.workers[worker];
+        let process = &mut self.workers[worker];
         if closes {
-            of.cache.remove(&run_id);
-        } else if of.sticky && !events.is_empty() {
-            of.cache.insert(run_id, events.to_vec());
+            process.cache.remove(&run_id);
+        } else if process.sticky && !events.is_empty() {
+            process.cache.insert(run_id, events.to_vec());
         }
-        let sticky_attributes = of.sticky.then(|| StickyExecutionAttributes {
-            worker_task_queue: Some(TaskQueue { name: of.sticky_queue(), ..Default::default() }),
+        let sticky_attributes = process.sticky.then(|| StickyExecutionAttributes {
+            worker_task_queue: Some(TaskQueue { name: process.sticky_queue(), ..Default::default() }),
             schedule_to_start_timeout: Some(proto_duration(STICKY_TIMEOUT)),
         });
-        let inline = inline && inlines && of.sticky;
+        let inline = inline && inlines && process.sticky;
         let goes_back = completion.is_multiple_of(2);
         // The command that ends a run is the last.
         let mut commands = advance.commands.clone();
@@ -440,7 +440,7 @@ impl Sim {
         commands.extend(last);
         #[allow(deprecated, reason = "a field that workers may fill and histories show: it names the answer")]
         let request = RespondWorkflowTaskCompletedRequest {
-            identity: of.identity(),
+            identity: process.identity(),
             binary_checksum: format!("completion-{completion}"),
             commands,
             messages: said.messages,
@@ -558,32 +558,32 @@ impl Sim {
     fn activity_acts(&mut self, worker: usize, id: u64, mut job: ActivityJob) {
         let identity = self.workers[worker].identity();
         let token = job.token.clone();
-        let of = ActivityRef::Token(token.clone());
+        let reference = ActivityRef::Token(token.clone());
         if job.heartbeats_left > 0 && job.end != End::Cancel {
             job.heartbeats_left -= 1;
             job.waits_for_heartbeat = true;
             let details = Some(Box::new(Proto(payloads(&format!("{} left", job.heartbeats_left)))));
             self.workers[worker].jobs.insert(id, Job::Activity(Box::new(job)));
             let owner = Owner::Worker { worker, life: self.workers[worker].life, job: id };
-            let request = Request::HeartbeatActivity { of, details, identity };
+            let request = Request::HeartbeatActivity { reference, details, identity };
             self.call(token.run.workflow, request, owner, 1, Duration::from_secs(1));
             return;
         }
         let by_id = job.end == End::Complete && self.strikes(0.1);
-        let of = if by_id {
+        let reference = if by_id {
             self.coverage.hit("an activity was completed by its id");
             ActivityRef::Id { run_id: token.run.run_id.to_string(), activity_id: job.activity_id.clone() }
         } else {
-            of
+            reference
         };
         if job.end == End::Complete && self.strikes(self.settings.answer_doubled) {
             self.coverage.hit("an activity was answered twice");
-            self.end_activity(worker, &job, of.clone(), by_id);
+            self.end_activity(worker, &job, reference.clone(), by_id);
         }
-        self.end_activity(worker, &job, of, by_id);
+        self.end_activity(worker, &job, reference, by_id);
     }
 
-    fn end_activity(&mut self, worker: usize, job: &ActivityJob, of: ActivityRef, by_id: bool) {
+    fn end_activity(&mut self, worker: usize, job: &ActivityJob, reference: ActivityRef, by_id: bool) {
         let identity = self.workers[worker].identity();
         let TokenTask::Activity { scheduled_event_id, .. } = job.token.task else { return };
         let workflow = job.token.run.workflow.workflow_id.to_string();
@@ -607,19 +607,19 @@ impl Sim {
                     identity,
                     ..Default::default()
                 };
-                let request = Request::CompleteActivity { of, request: Box::new(request) };
+                let request = Request::CompleteActivity { reference, request: Box::new(request) };
                 self.call_for(worker, Job::Resulting { result }, &job.token, request, 4);
                 return;
             }
             End::Fail => {
                 let failure = Some(failure("on purpose"));
                 let request = RespondActivityTaskFailedRequest { failure, identity, ..Default::default() };
-                Request::FailActivity { of, request: Box::new(request) }
+                Request::FailActivity { reference, request: Box::new(request) }
             }
             End::Cancel => {
                 self.coverage.hit("an activity was cancelled by its worker");
                 let request = RespondActivityTaskCanceledRequest { identity, ..Default::default() };
-                Request::CancelActivity { of, request: Box::new(request) }
+                Request::CancelActivity { reference, request: Box::new(request) }
             }
         };
         self.call_for(worker, Job::Other, &job.token, request, 4);

@@ -32,7 +32,7 @@ pub fn deployment(state: &DeploymentState) -> WorkerDeploymentInfo {
 }
 
 pub fn in_list(state: &DeploymentState) -> WorkerDeploymentSummary {
-    let of = |build_id: Option<&String>| {
+    let summary_of = |build_id: Option<&String>| {
         let (build_id, version) = state.versions.get_key_value(build_id?)?;
         Some(summary(state, build_id, version))
     };
@@ -42,9 +42,9 @@ pub fn in_list(state: &DeploymentState) -> WorkerDeploymentSummary {
         name: state.key.name().to_owned(),
         create_time: Some(state.head.create_time.proto()),
         routing_config: Some(routing_config),
-        latest_version_summary: of(newest_first(state).next().map(|(build_id, _)| build_id)),
-        current_version_summary: of(state.head.routing.current.as_ref()),
-        ramping_version_summary: of(ramping),
+        latest_version_summary: summary_of(newest_first(state).next().map(|(build_id, _)| build_id)),
+        current_version_summary: summary_of(state.head.routing.current.as_ref()),
+        ramping_version_summary: summary_of(ramping),
     }
 }
 

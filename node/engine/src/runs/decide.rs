@@ -110,11 +110,11 @@ pub fn decide(turn: &mut Turn<'_>, call: u64, request: &Request) -> Decided {
         Request::NoPoller { scheduled_event_id, .. } => workflow_task::no_poller(turn, *scheduled_event_id),
 
         Request::TakeActivityTask(take) => activity::take(turn, take),
-        Request::CompleteActivity { of, request } => activity::complete(turn, of, request),
-        Request::FailActivity { of, request } => activity::fail(turn, of, request),
-        Request::CancelActivity { of, request } => activity::cancel(turn, of, request),
-        Request::HeartbeatActivity { of, details, identity } => {
-            activity::heartbeat(turn, of, details.as_deref(), identity)
+        Request::CompleteActivity { reference, request } => activity::complete(turn, reference, request),
+        Request::FailActivity { reference, request } => activity::fail(turn, reference, request),
+        Request::CancelActivity { reference, request } => activity::cancel(turn, reference, request),
+        Request::HeartbeatActivity { reference, details, identity } => {
+            activity::heartbeat(turn, reference, details.as_deref(), identity)
         }
 
         Request::PauseActivity(request) => activity::pause(turn, request),

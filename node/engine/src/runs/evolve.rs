@@ -14,8 +14,8 @@ mod nexus;
 mod pause;
 mod request;
 mod reset;
-mod skipping;
 mod start;
+mod time_skipping;
 mod timer;
 mod update;
 mod workflow_task;
@@ -86,7 +86,7 @@ fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
     let id = event.event_id;
     match attributes {
         A::WorkflowExecutionStartedEventAttributes(a) => {
-            skipping::started(execution, a, at);
+            time_skipping::started(execution, a, at);
             let at = if begins_ahead(a) { at } else { execution.own_time(at) };
             start::started(execution, a, at);
         }
@@ -132,11 +132,11 @@ fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
         A::WorkflowPropertiesModifiedEventAttributes(a) => attributes::modified(execution, a),
         A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
             start::options_updated(execution, a, at);
-            skipping::options_updated(execution, a, at);
+            time_skipping::options_updated(execution, a, at);
             update::options_updated(execution, a, at);
         }
         A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
-            skipping::transitioned(execution, a, at)
+            time_skipping::transitioned(execution, a, at)
         }
         A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => update::admitted(execution, a, at),
         A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => update::accepted(execution, a, id, at),

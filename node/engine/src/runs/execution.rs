@@ -13,9 +13,9 @@ mod nexus;
 mod pause;
 mod request;
 mod reset;
-mod skipping;
 mod start;
 mod stored;
+mod time_skipping;
 mod timer;
 mod update;
 mod workflow_task;
@@ -38,8 +38,8 @@ pub use self::{
     pause::{Pause, Pauses},
     request::{AttachedRequest, Requests},
     reset::{Copied, MadeByReset, Resets},
-    skipping::{Skipping, begins_ahead, skipped_before},
     start::{CronRun, Origin},
+    time_skipping::{Skipping, begins_ahead, skipped_before},
     timer::Timer,
     update::{AdmittedUpdate, Updates},
     workflow_task::{Problems, Sticky, Tasks, WorkflowTask},

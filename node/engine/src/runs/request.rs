@@ -143,19 +143,19 @@ pub enum Request {
         request: Box<RespondQueryTaskCompletedRequest>,
     },
     CompleteActivity {
-        of: ActivityRef,
+        reference: ActivityRef,
         request: Box<RespondActivityTaskCompletedRequest>,
     },
     FailActivity {
-        of: ActivityRef,
+        reference: ActivityRef,
         request: Box<RespondActivityTaskFailedRequest>,
     },
     CancelActivity {
-        of: ActivityRef,
+        reference: ActivityRef,
         request: Box<RespondActivityTaskCanceledRequest>,
     },
     HeartbeatActivity {
-        of: ActivityRef,
+        reference: ActivityRef,
         details: Option<Box<Proto<Payloads>>>,
         identity: String,
     },

@@ -56,7 +56,7 @@ pub struct Times {
 impl Spec {
     /// From the canonical form.
     pub fn new(spec: &ScheduleSpec) -> Result<Spec, SpecError> {
-        let seconds = |of: &Option<prost_types::Duration>| duration(of.as_ref()).as_secs() as i64;
+        let seconds = |span: &Option<prost_types::Duration>| duration(span.as_ref()).as_secs() as i64;
         let interval = |i: &IntervalSpec| (seconds(&i.interval).max(1), seconds(&i.phase));
         Ok(Spec {
             named: Named {
@@ -228,8 +228,9 @@ fn check_calendar(spec: &StructuredCalendarSpec) -> Result<(), SpecError> {
 }
 
 fn check_interval(spec: &IntervalSpec) -> Result<(), SpecError> {
-    let nanos = |of: &Option<prost_types::Duration>| {
-        of.as_ref().map_or(0, |of| i128::from(of.seconds) * i128::from(SECOND_NANOS) + i128::from(of.nanos))
+    let nanos = |span: &Option<prost_types::Duration>| {
+        span.as_ref()
+            .map_or(0, |span| i128::from(span.seconds) * i128::from(SECOND_NANOS) + i128::from(span.nanos))
     };
     let (interval, phase) = (nanos(&spec.interval), nanos(&spec.phase));
     if interval < i128::from(SECOND_NANOS) {

@@ -180,7 +180,7 @@ impl<C> Batch<C> {
     /// The record of a call that was just decided. Before it, the batch `had` so many facts.
     fn record(&mut self, call: Option<Call>, attempt: Attempt, had: usize) -> Option<Act> {
         let has_changed = self.weight.facts() > had;
-        let answer = self.replies.iter().chain(&self.at_once).rfind(|(of, _)| Some(*of) == call);
+        let answer = self.replies.iter().chain(&self.at_once).rfind(|(caller, _)| Some(*caller) == call);
         let reject = match answer {
             Some((_, Err(reject) | Ok(Reply::Refused(reject)))) => Some(reject),
             _ => None,

@@ -28,7 +28,7 @@ const ASK_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     offered: BTreeMap<OfferedTask, Offered>,
-    sent: BTreeMap<Subject, Told>,
+    sent: BTreeMap<Subject, Backoff>,
 }
 
 /// The same while the run is not in memory: a hundred thousand tasks may wait for workers. Offers are repeated without
@@ -36,26 +36,26 @@ pub(super) struct Outgoing {
 #[derive(Debug, Default)]
 pub(super) struct Parked {
     offered: Vec<Offered>,
-    sent: Vec<(Subject, Told)>,
+    sent: Vec<(Subject, Backoff)>,
 }
 
 #[derive(Debug)]
 struct Offered {
-    told: Told,
+    backoff: Backoff,
     offer: Box<Offer>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct Backoff {
     again_at: Time,
     times: u32,
 }
 
-impl Told {
+impl Backoff {
     /// Now, after so many times before.
-    fn again(now: Time, times: u32) -> Told {
+    fn again(now: Time, times: u32) -> Backoff {
         let interval = doubled(OFFER_INTERVAL_MIN, times).min(OFFER_INTERVAL_MAX);
-        Told { again_at: now + interval, times: times + 1 }
+        Backoff { again_at: now + interval, times: times + 1 }
     }
 
     /// It was refused.
@@ -77,13 +77,13 @@ impl Outgoing {
         now: Time,
         make: impl FnOnce(OfferedTask) -> Offer,
     ) -> Option<Offer> {
-        let before = self.offered.get(&task).map(|offered| offered.told);
-        if before.is_some_and(|told| told.again_at > now) {
+        let before = self.offered.get(&task).map(|offered| offered.backoff);
+        if before.is_some_and(|backoff| backoff.again_at > now) {
             return None;
         }
         let offer = make(task.clone());
-        let told = Told::again(now, before.map_or(0, |told| told.times));
-        self.offered.insert(task, Offered { told, offer: Box::new(offer.clone()) });
+        let backoff = Backoff::again(now, before.map_or(0, |backoff| backoff.times));
+        self.offered.insert(task, Offered { backoff, offer: Box::new(offer.clone()) });
         Some(offer)
     }
 
@@ -107,20 +107,20 @@ impl Outgoing {
         let mut sent = BTreeMap::new();
         let mut messages = Vec::new();
         for subject in owed {
-            let told = match self.sent.get(&subject) {
+            let backoff = match self.sent.get(&subject) {
                 // The parent's word is on its way, most likely.
-                None if subject == Subject::Release => Told { again_at: now + ASK_AFTER, times: 0 },
+                None if subject == Subject::Release => Backoff { again_at: now + ASK_AFTER, times: 0 },
                 Some(before) if before.again_at > now => *before,
                 before => {
                     messages.extend(compose(subject));
-                    let times = before.map_or(0, |told| told.times);
+                    let times = before.map_or(0, |backoff| backoff.times);
                     match subject.is_call() {
-                        true => Told { again_at: now + CALL_LOST_AFTER, times: times + 1 },
-                        false => Told::again(now, times),
+                        true => Backoff { again_at: now + CALL_LOST_AFTER, times: times + 1 },
+                        false => Backoff::again(now, times),
                     }
                 }
             };
-            sent.insert(subject, told);
+            sent.insert(subject, backoff);
         }
         self.sent = sent;
         messages
@@ -132,31 +132,32 @@ impl Outgoing {
 
     /// When something is to be repeated.
     pub(super) fn again_at(&self) -> Option<Time> {
-        let offered = self.offered.values().map(|offered| &offered.told);
-        offered.chain(self.sent.values()).map(|told| told.again_at).min()
+        let offered = self.offered.values().map(|offered| &offered.backoff);
+        offered.chain(self.sent.values()).map(|backoff| backoff.again_at).min()
     }
 
     /// A queue refused a task, or nobody could be reached with a message.
     pub(super) fn refused(&mut self, now: Time) {
-        let messages = self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, told)| told);
-        let offered = self.offered.values_mut().map(|offered| &mut offered.told);
-        offered.chain(messages).for_each(|told| told.put_off(now));
+        let messages =
+            self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, backoff)| backoff);
+        let offered = self.offered.values_mut().map(|offered| &mut offered.backoff);
+        offered.chain(messages).for_each(|backoff| backoff.put_off(now));
     }
 
     /// A queue has no room for a task: [somebody](super::held_back) says when it is offered again.
     pub(super) fn hold(&mut self, task: &OfferedTask) {
         if let Some(offered) = self.offered.get_mut(task) {
-            offered.told.again_at = Time::NEVER;
+            offered.backoff.again_at = Time::NEVER;
         }
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.offered.values().any(|offered| offered.told.again_at == Time::NEVER)
+        self.offered.values().any(|offered| offered.backoff.again_at == Time::NEVER)
     }
 
     /// What was held back is offered now.
     pub(super) fn release(&mut self) {
-        self.offered.retain(|_, offered| offered.told.again_at < Time::NEVER);
+        self.offered.retain(|_, offered| offered.backoff.again_at < Time::NEVER);
     }
 
     /// Everything is to be said anew, but for calls, which somebody is making.
@@ -182,29 +183,29 @@ impl Parked {
 
     /// The offers that are to be repeated now. None if there is something else to say, for which the run is needed.
     pub(super) fn repeated(&mut self, now: Time) -> Option<Vec<Offer>> {
-        if self.sent.iter().any(|(_, told)| told.again_at <= now) {
+        if self.sent.iter().any(|(_, backoff)| backoff.again_at <= now) {
             return None;
         }
-        let due = self.offered.iter_mut().filter(|offered| offered.told.again_at <= now);
+        let due = self.offered.iter_mut().filter(|offered| offered.backoff.again_at <= now);
         let repeated = due.map(|offered| {
-            offered.told = Told::again(now, offered.told.times);
+            offered.backoff = Backoff::again(now, offered.backoff.times);
             (*offered.offer).clone()
         });
         Some(repeated.collect())
     }
 
     pub(super) fn again_at(&self) -> Option<Time> {
-        let offered = self.offered.iter().map(|offered| &offered.told);
-        offered.chain(self.sent.iter().map(|(_, told)| told)).map(|told| told.again_at).min()
+        let offered = self.offered.iter().map(|offered| &offered.backoff);
+        offered.chain(self.sent.iter().map(|(_, backoff)| backoff)).map(|backoff| backoff.again_at).min()
     }
 
     /// Says when the first of the tasks is to be offered again.
     pub(super) fn refused(&mut self, now: Time) -> Option<Time> {
-        let told = self.offered.iter_mut().map(|offered| {
-            offered.told.put_off(now);
-            offered.told.again_at
+        let backoff = self.offered.iter_mut().map(|offered| {
+            offered.backoff.put_off(now);
+            offered.backoff.again_at
         });
-        told.min()
+        backoff.min()
     }
 
     /// A queue has no room for a task.
@@ -218,8 +219,9 @@ impl Parked {
 
     /// Everything but calls is to be said anew, now. Whether there is any of that.
     pub(super) fn forget_offers(&mut self, now: Time) -> bool {
-        let messages = self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, told)| told);
-        let told = self.offered.iter_mut().map(|offered| &mut offered.told).chain(messages);
-        told.map(|told| *told = Told { again_at: now, times: 0 }).count() > 0
+        let messages =
+            self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, backoff)| backoff);
+        let backoff = self.offered.iter_mut().map(|offered| &mut offered.backoff).chain(messages);
+        backoff.map(|backoff| *backoff = Backoff { again_at: now, times: 0 }).count() > 0
     }
 }

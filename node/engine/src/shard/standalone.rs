@@ -400,11 +400,15 @@ fn decide(turn: &mut Turn<'_>, request: &StandaloneRequest) -> Result<Reply, Rej
         StandaloneRequest::TakeActivity(take) => Ok(activity::take(turn, take)),
         StandaloneRequest::Ticket(verb, ticket) => Ok(Reply::Message(activity::hear(turn, *verb, ticket))),
         StandaloneRequest::ReturnActivity(token) => Ok(activity::take_back(turn, token)),
-        StandaloneRequest::CompleteActivity { of, request } => activity::complete(turn, of, request),
-        StandaloneRequest::FailActivity { of, request } => activity::fail(turn, of, request),
-        StandaloneRequest::CancelActivity { of, request } => activity::cancel(turn, of, request),
-        StandaloneRequest::HeartbeatActivity { of, details, identity } => {
-            activity::heartbeat(turn, of, details.as_deref(), identity)
+        StandaloneRequest::CompleteActivity { reference, request } => {
+            activity::complete(turn, reference, request)
+        }
+        StandaloneRequest::FailActivity { reference, request } => activity::fail(turn, reference, request),
+        StandaloneRequest::CancelActivity { reference, request } => {
+            activity::cancel(turn, reference, request)
+        }
+        StandaloneRequest::HeartbeatActivity { reference, details, identity } => {
+            activity::heartbeat(turn, reference, details.as_deref(), identity)
         }
         StandaloneRequest::PauseActivity(request) => activity::pause(turn, request),
         StandaloneRequest::UnpauseActivity(request) => activity::unpause(turn, request),
@@ -415,7 +419,7 @@ fn decide(turn: &mut Turn<'_>, request: &StandaloneRequest) -> Result<Reply, Rej
             Ok(Reply::Done)
         }
         StandaloneRequest::CallbackDelivered { delivery, outcome, .. } => {
-            callback::told(turn, *delivery, outcome);
+            callback::record_attempt(turn, *delivery, outcome);
             Ok(Reply::Done)
         }
         StandaloneRequest::CompleteOperation { completion, by_run, from_namespace, .. } => {

@@ -652,7 +652,7 @@ impl Story {
 
     fn activity(&mut self, verb: &str, id: &str, words: &[&str]) -> Result<Reply, Reject> {
         let name = words.get(1).copied().unwrap_or_default();
-        let of = match word(words, "by") {
+        let reference = match word(words, "by") {
             Some("id") => ActivityRef::Id { run_id: String::new(), activity_id: name.to_owned() },
             _ => ActivityRef::Token(self.token(&format!("{id}/{name}"))?),
         };
@@ -660,7 +660,7 @@ impl Story {
         let identity = WORKER.to_owned();
         let request = match verb {
             "complete-activity" => Request::CompleteActivity {
-                of,
+                reference,
                 request: Box::new(RespondActivityTaskCompletedRequest {
                     result: Some(payloads(text)),
                     identity,
@@ -668,7 +668,7 @@ impl Story {
                 }),
             },
             "fail-activity" => Request::FailActivity {
-                of,
+                reference,
                 request: Box::new(RespondActivityTaskFailedRequest {
                     failure: Some(failure(text)),
                     identity,
@@ -676,11 +676,11 @@ impl Story {
                 }),
             },
             "cancel-activity" => Request::CancelActivity {
-                of,
+                reference,
                 request: Box::new(RespondActivityTaskCanceledRequest { identity, ..Default::default() }),
             },
             _ => Request::HeartbeatActivity {
-                of,
+                reference,
                 details: Some(Box::new(crate::base::codec::Proto(payloads(text)))),
                 identity,
             },

@@ -312,12 +312,17 @@ pub(crate) fn links(links: &[Link], api: &ApiLimits) -> Check {
                 return invalid("batch job link must not have an empty job ID");
             }
             Some(link::Variant::BatchJob(_)) => {}
-            Some(link::Variant::Activity(of)) => {
-                complete_link("activity", &of.namespace, ("activity ID", &of.activity_id), &of.run_id)?;
+            Some(link::Variant::Activity(target)) => {
+                complete_link(
+                    "activity",
+                    &target.namespace,
+                    ("activity ID", &target.activity_id),
+                    &target.run_id,
+                )?;
             }
-            Some(link::Variant::NexusOperation(of)) => {
-                let id = ("operation ID", of.operation_id.as_str());
-                complete_link("nexus operation", &of.namespace, id, &of.run_id)?;
+            Some(link::Variant::NexusOperation(target)) => {
+                let id = ("operation ID", target.operation_id.as_str());
+                complete_link("nexus operation", &target.namespace, id, &target.run_id)?;
             }
             _ => return invalid("unsupported link variant"),
         }

@@ -47,12 +47,12 @@ use crate::api::{
 enum Target {
     Workflow {
         key: WorkflowKey,
-        of: ActivityRef,
+        reference: ActivityRef,
     },
     /// An activity that runs on its own.
     Standalone {
         key: StandaloneKey,
-        of: AttemptRef,
+        reference: AttemptRef,
     },
 }
 
@@ -76,31 +76,35 @@ impl Target {
     /// Tells it to whoever this node leads.
     async fn tell(&self, scope: &Scope, shard: u64, said: Said) -> Result<Reply, Failure> {
         match self {
-            Target::Workflow { key, of } => ask(scope, shard, key, said.for_workflow(of.clone())).await,
-            Target::Standalone { key, of } => {
-                standalone::ask(scope, shard, key, said.for_standalone(of.clone())).await
+            Target::Workflow { key, reference } => {
+                ask(scope, shard, key, said.for_workflow(reference.clone())).await
+            }
+            Target::Standalone { key, reference } => {
+                standalone::ask(scope, shard, key, said.for_standalone(reference.clone())).await
             }
         }
     }
 }
 
 impl Said {
-    fn for_workflow(self, of: ActivityRef) -> Request {
+    fn for_workflow(self, reference: ActivityRef) -> Request {
         match self {
-            Said::Completed(request) => Request::CompleteActivity { of, request },
-            Said::Failed(request) => Request::FailActivity { of, request },
-            Said::Canceled(request) => Request::CancelActivity { of, request },
-            Said::Heartbeat { details, identity } => Request::HeartbeatActivity { of, details, identity },
+            Said::Completed(request) => Request::CompleteActivity { reference, request },
+            Said::Failed(request) => Request::FailActivity { reference, request },
+            Said::Canceled(request) => Request::CancelActivity { reference, request },
+            Said::Heartbeat { details, identity } => {
+                Request::HeartbeatActivity { reference, details, identity }
+            }
         }
     }
 
-    fn for_standalone(self, of: AttemptRef) -> StandaloneRequest {
+    fn for_standalone(self, reference: AttemptRef) -> StandaloneRequest {
         match self {
-            Said::Completed(request) => StandaloneRequest::CompleteActivity { of, request },
-            Said::Failed(request) => StandaloneRequest::FailActivity { of, request },
-            Said::Canceled(request) => StandaloneRequest::CancelActivity { of, request },
+            Said::Completed(request) => StandaloneRequest::CompleteActivity { reference, request },
+            Said::Failed(request) => StandaloneRequest::FailActivity { reference, request },
+            Said::Canceled(request) => StandaloneRequest::CancelActivity { reference, request },
             Said::Heartbeat { details, identity } => {
-                StandaloneRequest::HeartbeatActivity { of, details, identity }
+                StandaloneRequest::HeartbeatActivity { reference, details, identity }
             }
         }
     }
@@ -229,12 +233,13 @@ async fn settle(scope: &Scope, target: Target, said: Said, answer: bytes::Bytes)
 
 fn by_token(scope: &Scope) -> Result<Target, Status> {
     match &scope.token {
-        Some(token) if matches!(token.task, TokenTask::Activity { .. }) => {
-            Ok(Target::Workflow { key: token.workflow().clone(), of: ActivityRef::Token(token.clone()) })
-        }
+        Some(token) if matches!(token.task, TokenTask::Activity { .. }) => Ok(Target::Workflow {
+            key: token.workflow().clone(),
+            reference: ActivityRef::Token(token.clone()),
+        }),
         Some(token) if matches!(token.task, TokenTask::StandaloneActivity { .. }) => {
             let key = StandaloneKey { kind: Kind::Activity, named: token.workflow().clone() };
-            Ok(Target::Standalone { key, of: AttemptRef::Token(token.clone()) })
+            Ok(Target::Standalone { key, reference: AttemptRef::Token(token.clone()) })
         }
         _ => Err(status::not_found(
             "invalid activityID or activity already timed out or invoking workflow is completed",
@@ -260,10 +265,10 @@ fn by_id(
     }
     if workflow_id.is_empty() {
         let key = StandaloneKey::new(Kind::Activity, scope.namespace_id(), activity_id);
-        return Ok(Target::Standalone { key, of: AttemptRef::Id { run_id: run_id.to_owned() } });
+        return Ok(Target::Standalone { key, reference: AttemptRef::Id { run_id: run_id.to_owned() } });
     }
     Ok(Target::Workflow {
         key: WorkflowKey::new(scope.namespace_id(), workflow_id),
-        of: ActivityRef::Id { run_id: run_id.to_owned(), activity_id: activity_id.to_owned() },
+        reference: ActivityRef::Id { run_id: run_id.to_owned(), activity_id: activity_id.to_owned() },
     })
 }

@@ -30,8 +30,8 @@ pub(crate) async fn execute(mut scope: Scope, request: ExecuteMultiOperationRequ
     let started = prepare(&scope, &mut start);
     let updated = prepare_update(&scope, &start, started.is_ok(), &mut update);
     if started.is_err() || updated.is_err() {
-        let of = |prepared: Result<(), Status>| prepared.err().map_or(Done::Aborted, Done::Refused);
-        return Err(status::operations([of(started), of(updated)]));
+        let outcome = |prepared: Result<(), Status>| prepared.err().map_or(Done::Aborted, Done::Refused);
+        return Err(status::operations([outcome(started), outcome(updated)]));
     }
     if start.request_id.is_empty() {
         start.request_id = Uuid::new_v4().to_string();
@@ -162,8 +162,8 @@ async fn response(
         eager_workflow_task: None,
     };
     let updated = update::response(scope, key, update, reply).await?;
-    let of = |response| Response { response: Some(response) };
+    let wrap = |response| Response { response: Some(response) };
     Ok(ExecuteMultiOperationResponse {
-        responses: vec![of(Answered::StartWorkflow(started)), of(Answered::UpdateWorkflow(updated))],
+        responses: vec![wrap(Answered::StartWorkflow(started)), wrap(Answered::UpdateWorkflow(updated))],
     })
 }

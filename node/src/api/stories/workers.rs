@@ -177,14 +177,14 @@ async fn an_activity_may_be_named_by_its_id() {
     let asked = server.fake.asked.lock().unwrap();
     assert!(matches!(
         &asked[..],
-        [Request::CompleteActivity { of: ActivityRef::Id { run_id, activity_id }, .. }]
+        [Request::CompleteActivity { reference: ActivityRef::Id { run_id, activity_id }, .. }]
             if run_id.is_empty() && activity_id == "a"
     ));
     // Without a workflow's id it is one that runs on its own.
     let alone = server.fake.asked_alone.lock().unwrap();
     assert!(matches!(
         &alone[..],
-        [StandaloneRequest::CompleteActivity { of: AttemptRef::Id { run_id }, .. }] if run_id.is_empty()
+        [StandaloneRequest::CompleteActivity { reference: AttemptRef::Id { run_id }, .. }] if run_id.is_empty()
     ));
 }
 

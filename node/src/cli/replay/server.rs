@@ -51,12 +51,12 @@ pub(super) type Verdict = Result<(), String>;
 /// A cheap handle. It has one history under way at a time.
 #[derive(Clone, Default)]
 pub(super) struct ReplayServer {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<ReplayState>>,
     offers: Arc<Notify>,
 }
 
 #[derive(Default)]
-struct State {
+struct ReplayState {
     replay: Option<Replay>,
     runs: BTreeSet<String>,
     polled: BTreeSet<String>,
@@ -117,7 +117,7 @@ impl ReplayServer {
         Err(why)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ReplayState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -85,11 +85,11 @@ pub struct Link {
 struct Line {
     node: u64,
     outgoing: mpsc::Sender<Outgoing>,
-    state: watch::Receiver<State>,
+    state: watch::Receiver<LinkState>,
 }
 
 #[derive(Debug)]
-enum State {
+enum LinkState {
     Up(Instant),
     Down { since: Instant, why: String },
 }
@@ -105,7 +105,7 @@ impl Link {
         let line = |control: Option<&Line>| {
             let (outgoing, requests) = mpsc::channel(QUEUE_MAX);
             let (publish, state) =
-                watch::channel(State::Down { since: Instant::now(), why: "not tried yet".to_owned() });
+                watch::channel(LinkState::Down { since: Instant::now(), why: "not tried yet".to_owned() });
             let task = Task {
                 me: me.clone(),
                 node,
@@ -166,21 +166,21 @@ impl Link {
 
     /// Whether an internal request would be sent now.
     pub(super) fn takes_internal(&self) -> bool {
-        let is_open = matches!(*self.internal.state.borrow(), State::Up(_));
+        let is_open = matches!(*self.internal.state.borrow(), LinkState::Up(_));
         is_open && self.is_up() && self.internal.outgoing.capacity() > QUEUE_MAX / 2
     }
 
     /// Whether the node has been heard for at least so long.
     pub fn up_for(&self, at_least: Duration) -> bool {
         match *self.control.state.borrow() {
-            State::Up(since) => since.elapsed() >= at_least,
-            State::Down { .. } => false,
+            LinkState::Up(since) => since.elapsed() >= at_least,
+            LinkState::Down { .. } => false,
         }
     }
 
     /// Whether the stream has been down for at least so long.
     pub fn down_since(&self, at_least: Duration) -> bool {
-        matches!(*self.control.state.borrow(), State::Down { since, .. } if since.elapsed() >= at_least)
+        matches!(*self.control.state.borrow(), LinkState::Down { since, .. } if since.elapsed() >= at_least)
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -190,8 +190,8 @@ impl Link {
     /// Resolves when the stream has been down for so long, or will never be up again.
     pub(super) async fn down_for(&self, at_least: Duration) {
         let mut state = self.control.state.clone();
-        while state.wait_for(|state| matches!(state, State::Down { .. })).await.is_ok() {
-            let up = state.wait_for(|state| matches!(state, State::Up(_)));
+        while state.wait_for(|state| matches!(state, LinkState::Down { .. })).await.is_ok() {
+            let up = state.wait_for(|state| matches!(state, LinkState::Up(_)));
             if !matches!(tokio::time::timeout(at_least, up).await, Ok(Ok(_))) {
                 return;
             }
@@ -207,9 +207,9 @@ struct Task {
     clock: Clock,
     metrics: Metrics,
     requests: mpsc::Receiver<Outgoing>,
-    state: watch::Sender<State>,
+    state: watch::Sender<LinkState>,
     /// The control stream, if this is another one. It is up only while that one is.
-    control: Option<watch::Receiver<State>>,
+    control: Option<watch::Receiver<LinkState>>,
     /// The start of the node that the stream was opened to, as soon as it is known.
     start: Option<u64>,
     /// The node answers, and will not speak to this one.
@@ -231,14 +231,14 @@ impl Task {
                 if !self.refuse_until(tokio::time::sleep(HINDERED_PAUSE), &why).await {
                     return;
                 }
-                self.set(State::Down { since: Instant::now(), why });
+                self.set(LinkState::Down { since: Instant::now(), why });
             }
             let opened = match self.open().await {
                 Ok(Some((frames, answers))) => {
                     if self.control.is_none() {
                         tracing::info!(node = self.node, "peer connected");
                     }
-                    self.set(State::Up(Instant::now()));
+                    self.set(LinkState::Up(Instant::now()));
                     backoff = BACKOFF_MIN;
                     self.session(frames, answers).await
                 }
@@ -247,8 +247,8 @@ impl Task {
             };
             let End::Lost(why) = opened else { return };
             let (since, news) = match &*self.state.borrow() {
-                State::Up(_) => (Instant::now(), true),
-                State::Down { since, why: before } => (*since, *before != why),
+                LinkState::Up(_) => (Instant::now(), true),
+                LinkState::Down { since, why: before } => (*since, *before != why),
             };
             if news && self.control.is_none() && self.is_refused {
                 tracing::warn!(
@@ -259,7 +259,7 @@ impl Task {
             } else if news && self.control.is_none() {
                 tracing::info!(node = self.node, why, "peer not connected");
             }
-            self.set(State::Down { since, why: why.clone() });
+            self.set(LinkState::Down { since, why: why.clone() });
             if !self.refuse_until(tokio::time::sleep(self.clock.jitter(backoff)), &why).await {
                 return;
             }
@@ -273,8 +273,8 @@ impl Task {
             return Some("the cluster is not formed yet".to_owned());
         }
         match &*self.control.as_ref()?.borrow() {
-            State::Up(_) => None,
-            State::Down { why, .. } => Some(why.clone()),
+            LinkState::Up(_) => None,
+            LinkState::Down { why, .. } => Some(why.clone()),
         }
     }
 
@@ -425,7 +425,7 @@ impl Task {
         }
     }
 
-    fn set(&self, state: State) {
+    fn set(&self, state: LinkState) {
         self.state.send_replace(state);
     }
 }

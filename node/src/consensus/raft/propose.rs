@@ -39,13 +39,13 @@ pub enum ProposeError {
 /// The outcome of a proposal that is already in line.
 #[must_use = "the outcome of a proposal matters"]
 pub struct Proposal {
-    state: State,
+    state: ProposalState,
     /// Counts the proposal as pending until it is dropped.
     _pending: Option<Pending>,
     failed: prometheus_client::metrics::counter::Counter,
 }
 
-enum State {
+enum ProposalState {
     Refused(Option<ProposeError>),
     Waiting(OneshotReceiverOf<C, ClientWriteResult<C>>),
 }
@@ -67,7 +67,7 @@ impl Drop for Pending {
 
 impl Proposal {
     pub(super) fn refused(error: ProposeError, failed: prometheus_client::metrics::counter::Counter) -> Self {
-        Self { state: State::Refused(Some(error)), _pending: None, failed }
+        Self { state: ProposalState::Refused(Some(error)), _pending: None, failed }
     }
 
     pub(super) fn waiting(
@@ -75,7 +75,7 @@ impl Proposal {
         pending: Pending,
         failed: prometheus_client::metrics::counter::Counter,
     ) -> Self {
-        Self { state: State::Waiting(answer), _pending: Some(pending), failed }
+        Self { state: ProposalState::Waiting(answer), _pending: Some(pending), failed }
     }
 }
 
@@ -84,8 +84,8 @@ impl Future for Proposal {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let outcome = match &mut self.state {
-            State::Refused(error) => Err(error.take().unwrap_or(ProposeError::Fatal)),
-            State::Waiting(answer) => match std::task::ready!(Pin::new(answer).poll(context)) {
+            ProposalState::Refused(error) => Err(error.take().unwrap_or(ProposeError::Fatal)),
+            ProposalState::Waiting(answer) => match std::task::ready!(Pin::new(answer).poll(context)) {
                 Ok(Ok(response)) => Ok(Applied {
                     term: wire::term(&response.log_id),
                     index: response.log_id.index,

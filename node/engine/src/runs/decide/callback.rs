@@ -39,7 +39,7 @@ pub(super) fn check_room(turn: &Turn<'_>, more: &[Callback]) -> Result<(), Rejec
     Ok(())
 }
 
-pub fn told(turn: &mut Turn<'_>, delivery: Delivery, outcome: &Outcome) {
+pub fn record_attempt(turn: &mut Turn<'_>, delivery: Delivery, outcome: &Outcome) {
     let (callbacks, retain_until) = (&turn.execution.nexus.callbacks, turn.execution.retain_until);
     if let Some(tried) = delivery.tried(callbacks, outcome, turn.stamp, turn.now(), retain_until) {
         turn.record(Record::CallbackTried(tried));

@@ -188,7 +188,9 @@ pub fn delivered(turn: &mut Turn<'_>, subject: Subject, outcome: &Outcome, names
         (Subject::NexusCancel(id, made), Outcome::Nexus(outcome)) => {
             nexus::called(turn, id, Owed::Cancel(made), outcome);
         }
-        (Subject::Callback(delivery), Outcome::Nexus(outcome)) => callback::told(turn, delivery, outcome),
+        (Subject::Callback(delivery), Outcome::Nexus(outcome)) => {
+            callback::record_attempt(turn, delivery, outcome)
+        }
         (Subject::Release, Outcome::Unknown) if running => {
             terminate::end(turn, BY_PARENT_CLOSE_POLICY, None, SERVER_IDENTITY, Vec::new());
         }

@@ -67,7 +67,7 @@ pub fn compose(state: &Standalone, subject: Subject) -> Option<Message> {
     Some(message::completion(state.run.run.clone(), subject, callback, completion))
 }
 
-pub fn told(turn: &mut Turn<'_>, delivery: Delivery, outcome: &Outcome) {
+pub fn record_attempt(turn: &mut Turn<'_>, delivery: Delivery, outcome: &Outcome) {
     let (state, stamp) = (&turn.state, turn.stamp);
     if let Some(tried) = delivery.tried(&state.callbacks, outcome, stamp, stamp.now, state.retain_until) {
         turn.fact(StandaloneFact::CallbackTried(Box::new(tried)));

@@ -48,19 +48,19 @@ pub enum StandaloneRequest {
     /// A word of the semaphore of its queue.
     Ticket(Verb, Box<Ticket>),
     CompleteActivity {
-        of: AttemptRef,
+        reference: AttemptRef,
         request: Box<RespondActivityTaskCompletedRequest>,
     },
     FailActivity {
-        of: AttemptRef,
+        reference: AttemptRef,
         request: Box<RespondActivityTaskFailedRequest>,
     },
     CancelActivity {
-        of: AttemptRef,
+        reference: AttemptRef,
         request: Box<RespondActivityTaskCanceledRequest>,
     },
     HeartbeatActivity {
-        of: AttemptRef,
+        reference: AttemptRef,
         details: Option<Box<Proto<Payloads>>>,
         identity: String,
     },
@@ -173,10 +173,10 @@ impl StandaloneRequest {
             StandaloneRequest::TakeActivity(take) => &take.run_id,
             StandaloneRequest::Ticket(_, ticket) => &ticket.run.run_id,
             StandaloneRequest::ReturnActivity(token) => &token.run.run_id,
-            StandaloneRequest::CompleteActivity { of, .. }
-            | StandaloneRequest::FailActivity { of, .. }
-            | StandaloneRequest::CancelActivity { of, .. }
-            | StandaloneRequest::HeartbeatActivity { of, .. } => of.run_id(),
+            StandaloneRequest::CompleteActivity { reference, .. }
+            | StandaloneRequest::FailActivity { reference, .. }
+            | StandaloneRequest::CancelActivity { reference, .. }
+            | StandaloneRequest::HeartbeatActivity { reference, .. } => reference.run_id(),
             StandaloneRequest::PauseActivity(request) => &request.run_id,
             StandaloneRequest::UnpauseActivity(request) => &request.run_id,
             StandaloneRequest::ResetActivity(request) => &request.run_id,

@@ -129,7 +129,7 @@ impl World {
     }
 
     fn answer(&mut self, call: u64) -> Option<Result<Reply, Reject>> {
-        let position = self.replies.iter().position(|(of, _)| *of == call)?;
+        let position = self.replies.iter().position(|(caller, _)| *caller == call)?;
         Some(self.replies.remove(position).1)
     }
 
@@ -178,7 +178,7 @@ impl World {
             ..Failure::default()
         };
         let request = RespondActivityTaskFailedRequest { failure: Some(failure), ..Default::default() };
-        self.ask(StandaloneRequest::FailActivity { of: token(task), request: Box::new(request) })
+        self.ask(StandaloneRequest::FailActivity { reference: token(task), request: Box::new(request) })
     }
 
     fn state(&mut self, run_id: &str) -> Arc<Standalone> {
@@ -214,11 +214,11 @@ fn token(task: &PollActivityTaskQueueResponse) -> AttemptRef {
     AttemptRef::Token(TaskToken::decode(&task.task_token).expect("a token decodes"))
 }
 
-fn completion(of: AttemptRef) -> StandaloneRequest {
+fn completion(reference: AttemptRef) -> StandaloneRequest {
     let payload = Payload { data: b"result".to_vec(), ..Payload::default() };
     let result = Some(Payloads { payloads: vec![payload] });
     let request = RespondActivityTaskCompletedRequest { result, ..Default::default() };
-    StandaloneRequest::CompleteActivity { of, request: Box::new(request) }
+    StandaloneRequest::CompleteActivity { reference, request: Box::new(request) }
 }
 
 fn take_of(offer: &Offer, poll: &str) -> StandaloneRequest {

@@ -474,24 +474,24 @@ pub(super) fn find_run(workflow: &mut Workflow, run_id: &str, world: &dyn World)
 }
 
 fn named_run(request: &Request) -> &str {
-    fn of(execution: &Option<everlog_proto::api::common::v1::WorkflowExecution>) -> &str {
+    fn run_of(execution: &Option<everlog_proto::api::common::v1::WorkflowExecution>) -> &str {
         execution.as_ref().map_or("", |execution| &execution.run_id)
     }
-    fn activity(of: &ActivityRef) -> &str {
-        match of {
+    fn activity(reference: &ActivityRef) -> &str {
+        match reference {
             ActivityRef::Token(token) => &token.run.run_id,
             ActivityRef::Id { run_id, .. } => run_id,
         }
     }
     match request {
-        Request::Signal(request) => of(&request.workflow_execution),
-        Request::Update { request, .. } => of(&request.workflow_execution),
+        Request::Signal(request) => run_of(&request.workflow_execution),
+        Request::Update { request, .. } => run_of(&request.workflow_execution),
         // A caller who names the first run of a chain means whichever run of it is current.
         Request::Cancel(request) if request.first_execution_run_id.is_empty() => {
-            of(&request.workflow_execution)
+            run_of(&request.workflow_execution)
         }
         Request::Terminate(request) if request.first_execution_run_id.is_empty() => {
-            of(&request.workflow_execution)
+            run_of(&request.workflow_execution)
         }
         Request::Delete { run_id }
         | Request::Query { run_id, .. }
@@ -499,11 +499,11 @@ fn named_run(request: &Request) -> &str {
         | Request::ResetSticky { run_id }
         | Request::Delivered { run_id, .. }
         | Request::NoPoller { run_id, .. } => run_id,
-        Request::PauseActivity(request) => of(&request.execution),
-        Request::UnpauseActivity(request) => of(&request.execution),
-        Request::ResetActivity(request) => of(&request.execution),
-        Request::UpdateActivityOptions(request) => of(&request.execution),
-        Request::UpdateOptions(request) => of(&request.workflow_execution),
+        Request::PauseActivity(request) => run_of(&request.execution),
+        Request::UnpauseActivity(request) => run_of(&request.execution),
+        Request::ResetActivity(request) => run_of(&request.execution),
+        Request::UpdateActivityOptions(request) => run_of(&request.execution),
+        Request::UpdateOptions(request) => run_of(&request.workflow_execution),
         Request::PauseWorkflow(request) => &request.run_id,
         Request::UnpauseWorkflow(request) => &request.run_id,
         Request::TakeWorkflowTask(take) => &take.run_id,
@@ -513,10 +513,10 @@ fn named_run(request: &Request) -> &str {
         | Request::FailWorkflowTask { token, .. }
         | Request::ReturnTask(token)
         | Request::AnswerQuery { token, .. } => &token.run.run_id,
-        Request::CompleteActivity { of, .. }
-        | Request::FailActivity { of, .. }
-        | Request::CancelActivity { of, .. }
-        | Request::HeartbeatActivity { of, .. } => activity(of),
+        Request::CompleteActivity { reference, .. }
+        | Request::FailActivity { reference, .. }
+        | Request::CancelActivity { reference, .. }
+        | Request::HeartbeatActivity { reference, .. } => activity(reference),
         _ => "",
     }
 }

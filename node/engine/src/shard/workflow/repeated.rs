@@ -51,25 +51,29 @@ pub(super) fn answer(workflow: &Workflow, request: &Request, now: Time, world: &
     if planted::is(Bug::RepetitionUnseen) {
         return None;
     }
-    let means_current = |of: &Option<everlog_proto::api::common::v1::WorkflowExecution>| {
-        of.as_ref().is_none_or(|execution| execution.run_id.is_empty())
+    let means_current = |execution: &Option<everlog_proto::api::common::v1::WorkflowExecution>| {
+        execution.as_ref().is_none_or(|execution| execution.run_id.is_empty())
     };
     if workflow.runs.get(current).is_some_and(|run| knows(&run.execution, request)) {
         return None;
     }
     let mut earlier = earlier_runs(workflow, current, now - CLIENTS_REPEAT_FOR, world).take(RUNS_ASKED_MAX);
     match request {
-        Request::Start(of) => earlier.find_map(|run| start::repeated_of(&run, &of.request_id)),
-        Request::SignalWithStart(of) if !of.request_id.is_empty() => {
-            let run = earlier.find(|run| run.requests.signal_ids.contains(&of.request_id))?;
+        Request::Start(asked) => earlier.find_map(|run| start::repeated_of(&run, &asked.request_id)),
+        Request::SignalWithStart(asked) if !asked.request_id.is_empty() => {
+            let run = earlier.find(|run| run.requests.signal_ids.contains(&asked.request_id))?;
             Some(start::signaled_already(&run))
         }
-        Request::Signal(of) if !of.request_id.is_empty() && means_current(&of.workflow_execution) => {
-            let run = earlier.find(|run| run.requests.signal_ids.contains(&of.request_id))?;
+        Request::Signal(asked)
+            if !asked.request_id.is_empty() && means_current(&asked.workflow_execution) =>
+        {
+            let run = earlier.find(|run| run.requests.signal_ids.contains(&asked.request_id))?;
             Some(Reply::Signaled { run_id: run.run_id().to_owned() })
         }
-        Request::Cancel(of) if !of.request_id.is_empty() && means_current(&of.workflow_execution) => {
-            earlier.find(|run| run.requests.cancel_id == of.request_id)?;
+        Request::Cancel(asked)
+            if !asked.request_id.is_empty() && means_current(&asked.workflow_execution) =>
+        {
+            earlier.find(|run| run.requests.cancel_id == asked.request_id)?;
             Some(Reply::Done)
         }
         _ => None,
@@ -79,12 +83,12 @@ pub(super) fn answer(workflow: &Workflow, request: &Request, now: Time, world: &
 /// Whether this run has taken the request itself, and answers it.
 fn knows(run: &Execution, request: &Request) -> bool {
     match request {
-        Request::Start(of) => {
-            run.origin.request_id == of.request_id || run.requests.attached.contains_key(&of.request_id)
+        Request::Start(asked) => {
+            run.origin.request_id == asked.request_id || run.requests.attached.contains_key(&asked.request_id)
         }
-        Request::SignalWithStart(of) => run.requests.signal_ids.contains(&of.request_id),
-        Request::Signal(of) => run.requests.signal_ids.contains(&of.request_id),
-        Request::Cancel(of) => run.requests.cancel_id == of.request_id,
+        Request::SignalWithStart(asked) => run.requests.signal_ids.contains(&asked.request_id),
+        Request::Signal(asked) => run.requests.signal_ids.contains(&asked.request_id),
+        Request::Cancel(asked) => run.requests.cancel_id == asked.request_id,
         _ => true,
     }
 }

@@ -34,10 +34,10 @@ use crate::{
 
 pub fn complete(
     turn: &mut Turn<'_>,
-    of: &ActivityRef,
+    reference: &ActivityRef,
     request: &RespondActivityTaskCompletedRequest,
 ) -> Decided {
-    let found = find(turn, of, &request.identity)?;
+    let found = find(turn, reference, &request.identity)?;
     if is_too_large(turn, request.result.as_ref()) {
         let failure = failure::by_server(failure::RESULT_TOO_LARGE);
         end_attempt(turn, &found.started()?, Some(failure), &request.identity);
@@ -65,13 +65,17 @@ pub fn complete(
     Ok(Some(Reply::Done))
 }
 
-pub fn fail(turn: &mut Turn<'_>, of: &ActivityRef, request: &RespondActivityTaskFailedRequest) -> Decided {
+pub fn fail(
+    turn: &mut Turn<'_>,
+    reference: &ActivityRef,
+    request: &RespondActivityTaskFailedRequest,
+) -> Decided {
     let is_of_code =
         |failure: &Failure| matches!(failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(_)));
     if request.failure.as_ref().is_some_and(|failure| !is_of_code(failure)) {
         return Err(Reject::InvalidArgument("Failure must have ApplicationFailureInfo.".into()));
     }
-    let attempt = find(turn, of, &request.identity)?.started()?;
+    let attempt = find(turn, reference, &request.identity)?.started()?;
     if let Some(details) = &request.last_heartbeat_details
         && !is_too_large(turn, Some(details))
     {
@@ -84,10 +88,10 @@ pub fn fail(turn: &mut Turn<'_>, of: &ActivityRef, request: &RespondActivityTask
 
 pub fn cancel(
     turn: &mut Turn<'_>,
-    of: &ActivityRef,
+    reference: &ActivityRef,
     request: &RespondActivityTaskCanceledRequest,
 ) -> Decided {
-    let attempt = find(turn, of, &request.identity)?.started()?;
+    let attempt = find(turn, reference, &request.identity)?.started()?;
     if is_too_large(turn, request.details.as_ref()) {
         let failure = failure::by_server(failure::CANCEL_DETAILS_TOO_LARGE);
         end_attempt(turn, &attempt, Some(failure), &request.identity);
@@ -121,11 +125,11 @@ pub fn cancel(
 /// The worker is alive, and this far. Details replace the former ones, also by none.
 pub fn heartbeat(
     turn: &mut Turn<'_>,
-    of: &ActivityRef,
+    reference: &ActivityRef,
     details: Option<&Proto<Payloads>>,
     identity: &str,
 ) -> Decided {
-    let attempt = find(turn, of, identity)?.started()?;
+    let attempt = find(turn, reference, identity)?.started()?;
     if is_too_large(turn, details.map(|details| &details.0)) {
         let failure = failure::by_server(failure::HEARTBEAT_TOO_LARGE);
         end_attempt(turn, &attempt, Some(failure), identity);
@@ -164,11 +168,11 @@ impl Found {
     }
 }
 
-fn find(turn: &Turn<'_>, of: &ActivityRef, identity: &str) -> Result<Found, Reject> {
+fn find(turn: &Turn<'_>, reference: &ActivityRef, identity: &str) -> Result<Found, Reject> {
     if !turn.execution.is_running() {
         return Err(Reject::already_completed());
     }
-    match of {
+    match reference {
         ActivityRef::Token(token) => find_by_token(turn, token, identity),
         ActivityRef::Id { activity_id, .. } => find_by_id(turn, activity_id),
     }

@@ -231,36 +231,37 @@ impl Story {
         }
     }
 
-    fn complete(&mut self, of: impl Into<Of>, result: &str) -> Result<Reply, Reject> {
+    fn complete(&mut self, reference: impl Into<Of>, result: &str) -> Result<Reply, Reject> {
         let request = RespondActivityTaskCompletedRequest {
             result: Some(payloads(result)),
             identity: "worker".into(),
             ..Default::default()
         };
-        self.ask(Request::CompleteActivity { of: of.into().0, request: Box::new(request) })
+        self.ask(Request::CompleteActivity { reference: reference.into().0, request: Box::new(request) })
     }
 
-    fn fail(&mut self, of: impl Into<Of>, failure: Failure) -> Result<Reply, Reject> {
+    fn fail(&mut self, reference: impl Into<Of>, failure: Failure) -> Result<Reply, Reject> {
         let request = RespondActivityTaskFailedRequest {
             failure: Some(failure),
             identity: "worker".into(),
             ..Default::default()
         };
-        self.ask(Request::FailActivity { of: of.into().0, request: Box::new(request) })
+        self.ask(Request::FailActivity { reference: reference.into().0, request: Box::new(request) })
     }
 
-    fn cancel(&mut self, of: impl Into<Of>, details: &str) -> Result<Reply, Reject> {
+    fn cancel(&mut self, reference: impl Into<Of>, details: &str) -> Result<Reply, Reject> {
         let request = RespondActivityTaskCanceledRequest {
             details: Some(payloads(details)),
             identity: "worker".into(),
             ..Default::default()
         };
-        self.ask(Request::CancelActivity { of: of.into().0, request: Box::new(request) })
+        self.ask(Request::CancelActivity { reference: reference.into().0, request: Box::new(request) })
     }
 
-    fn heartbeat(&mut self, of: impl Into<Of>, details: &str) -> Result<bool, Reject> {
+    fn heartbeat(&mut self, reference: impl Into<Of>, details: &str) -> Result<bool, Reject> {
         let details = (!details.is_empty()).then(|| Box::new(Proto(payloads(details))));
-        let request = Request::HeartbeatActivity { of: of.into().0, details, identity: "worker".into() };
+        let request =
+            Request::HeartbeatActivity { reference: reference.into().0, details, identity: "worker".into() };
         match self.ask(request)? {
             Reply::Heartbeat { cancel_requested, .. } => Ok(cancel_requested),
             other => panic!("{other:?} does not answer a heartbeat"),

@@ -139,7 +139,7 @@ impl<'a> Messages<'a> {
     }
 
     fn accept(&mut self, turn: &mut Turn<'_>, id: &str, acceptance: &Acceptance) -> Result<(), BadCommand> {
-        self.check_state(turn, id, "Acceptance", State::is_waiting)?;
+        self.check_state(turn, id, "Acceptance", UpdateState::is_waiting)?;
         if acceptance.accepted_request_sequencing_event_id == 0 {
             let text = "invalid *update.Acceptance: accepted_request_sequencing_event_id is not set";
             return Err(BadCommand::new(CAUSE, text));
@@ -162,14 +162,14 @@ impl<'a> Messages<'a> {
     }
 
     fn reject(&mut self, turn: &mut Turn<'_>, id: &str, rejection: Rejection) -> Result<(), BadCommand> {
-        self.check_state(turn, id, "Rejection", State::is_waiting)?;
+        self.check_state(turn, id, "Rejection", UpdateState::is_waiting)?;
         self.rejected.insert(id.to_owned());
         reject(turn, id, rejection.failure.unwrap_or_default());
         Ok(())
     }
 
     fn respond(&mut self, turn: &mut Turn<'_>, id: &str, response: Response) -> Result<(), BadCommand> {
-        self.check_state(turn, id, "Response", State::is_accepted)?;
+        self.check_state(turn, id, "Response", UpdateState::is_accepted)?;
         let invalid = |what: &str| Err(BadCommand::new(CAUSE, format!("invalid *update.Response: {what}")));
         let Some(meta) = &response.meta else { return invalid("meta is not set") };
         if meta.update_id.is_empty() {
@@ -195,12 +195,12 @@ impl<'a> Messages<'a> {
         turn: &Turn<'_>,
         id: &str,
         message: &str,
-        allowed: fn(&State) -> bool,
+        allowed: fn(&UpdateState) -> bool,
     ) -> Result<(), BadCommand> {
         match self.state_of(turn, id) {
             Some(state) if allowed(&state) => Ok(()),
             state => {
-                let state = state.map_or("Created", State::name);
+                let state = state.map_or("Created", UpdateState::name);
                 Err(BadCommand::new(
                     CAUSE,
                     format!(
@@ -212,26 +212,30 @@ impl<'a> Messages<'a> {
         }
     }
 
-    fn state_of(&self, turn: &Turn<'_>, id: &str) -> Option<State> {
+    fn state_of(&self, turn: &Turn<'_>, id: &str) -> Option<UpdateState> {
         let updates = &turn.execution.updates;
         let is_new = |event_id: &i64| *event_id > self.completed_event_id;
         if self.rejected.contains(id) {
-            return Some(State::ProvisionallyCompleted);
+            return Some(UpdateState::ProvisionallyCompleted);
         }
         if let Some(update) = waiting(turn, id) {
-            return Some(if update.sent { State::Sent } else { State::Admitted });
+            return Some(if update.sent { UpdateState::Sent } else { UpdateState::Admitted });
         }
         if let Some(event_id) = updates.accepted.get(id) {
-            return Some(if is_new(event_id) { State::ProvisionallyAccepted } else { State::Accepted });
+            return Some(if is_new(event_id) {
+                UpdateState::ProvisionallyAccepted
+            } else {
+                UpdateState::Accepted
+            });
         }
         let event_id = updates.completed.get(id)?;
-        Some(if is_new(event_id) { State::ProvisionallyCompleted } else { State::Completed })
+        Some(if is_new(event_id) { UpdateState::ProvisionallyCompleted } else { UpdateState::Completed })
     }
 }
 
 /// The states of an update, by the names under which the real server refuses what does not fit them.
 #[derive(Clone, Copy, Debug)]
-enum State {
+enum UpdateState {
     Admitted,
     Sent,
     ProvisionallyAccepted,
@@ -240,23 +244,23 @@ enum State {
     Completed,
 }
 
-impl State {
+impl UpdateState {
     fn is_waiting(&self) -> bool {
-        matches!(self, State::Admitted | State::Sent)
+        matches!(self, UpdateState::Admitted | UpdateState::Sent)
     }
 
     fn is_accepted(&self) -> bool {
-        matches!(self, State::Accepted | State::ProvisionallyAccepted)
+        matches!(self, UpdateState::Accepted | UpdateState::ProvisionallyAccepted)
     }
 
     fn name(self) -> &'static str {
         match self {
-            State::Admitted => "Admitted",
-            State::Sent => "Sent",
-            State::ProvisionallyAccepted => "ProvisionallyAccepted",
-            State::Accepted => "Accepted",
-            State::ProvisionallyCompleted => "ProvisionallyCompleted",
-            State::Completed => "Completed",
+            UpdateState::Admitted => "Admitted",
+            UpdateState::Sent => "Sent",
+            UpdateState::ProvisionallyAccepted => "ProvisionallyAccepted",
+            UpdateState::Accepted => "Accepted",
+            UpdateState::ProvisionallyCompleted => "ProvisionallyCompleted",
+            UpdateState::Completed => "Completed",
         }
     }
 }

@@ -106,11 +106,11 @@ pub(super) fn answer_with(turn: &mut Turn<'_>, id: &str, outcome: &Result<Outcom
     }
 }
 
-type Told = Result<(Stage, Option<UpdateOutcome>), Reject>;
+type WaitResult = Result<(Stage, Option<UpdateOutcome>), Reject>;
 
-fn tell(turn: &mut Turn<'_>, waiter: UpdateWaiter, told: Told) {
+fn tell(turn: &mut Turn<'_>, waiter: UpdateWaiter, result: WaitResult) {
     let UpdateWaiter { call, started, .. } = waiter;
-    let reply = match (told, started) {
+    let reply = match (result, started) {
         (Ok((stage, outcome)), started) => {
             let run_id = turn.execution.run_id().to_owned();
             Ok(Reply::Update(Box::new(UpdateReply { run_id, stage, outcome, started, is_linked: true })))

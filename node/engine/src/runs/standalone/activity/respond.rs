@@ -36,15 +36,15 @@ use crate::{
 
 pub fn complete(
     turn: &mut Turn<'_>,
-    of: &AttemptRef,
+    reference: &AttemptRef,
     request: &RespondActivityTaskCompletedRequest,
 ) -> Result<Reply, Reject> {
     let is_over = !turn.state.is_running() && !planted::is(Bug::StandaloneEndsTwice);
-    if matches!(of, AttemptRef::Id { .. }) && is_over {
+    if matches!(reference, AttemptRef::Id { .. }) && is_over {
         return Err(invalid_transition(turn.state.status));
     }
     // Whoever knows the id may complete what no worker has, as if he had been that worker.
-    let start = find(turn, of, &request.identity)?;
+    let start = find(turn, reference, &request.identity)?;
     if is_too_large(turn, request.result.as_ref()) {
         start.ok_or_else(|| unknown(turn))?;
         fail_attempt(turn, Some(by_server(RESULT_TOO_LARGE)), &request.identity);
@@ -69,7 +69,7 @@ pub fn complete(
 
 pub fn fail(
     turn: &mut Turn<'_>,
-    of: &AttemptRef,
+    reference: &AttemptRef,
     request: &RespondActivityTaskFailedRequest,
 ) -> Result<Reply, Reject> {
     let is_of_code =
@@ -77,7 +77,7 @@ pub fn fail(
     if request.failure.as_ref().is_some_and(|failure| !is_of_code(failure)) {
         return Err(Reject::InvalidArgument("Failure must have ApplicationFailureInfo.".into()));
     }
-    find_held(turn, of, &request.identity)?;
+    find_held(turn, reference, &request.identity)?;
     if let Some(details) = &request.last_heartbeat_details
         && !is_too_large(turn, Some(details))
     {
@@ -90,10 +90,10 @@ pub fn fail(
 
 pub fn cancel(
     turn: &mut Turn<'_>,
-    of: &AttemptRef,
+    reference: &AttemptRef,
     request: &RespondActivityTaskCanceledRequest,
 ) -> Result<Reply, Reject> {
-    find_held(turn, of, &request.identity)?;
+    find_held(turn, reference, &request.identity)?;
     if is_too_large(turn, request.details.as_ref()) {
         fail_attempt(turn, Some(by_server(CANCEL_DETAILS_TOO_LARGE)), &request.identity);
         return Ok(Reply::Done);
@@ -110,11 +110,11 @@ pub fn cancel(
 /// The worker is alive, and this far. Details replace the former ones, also by none.
 pub fn heartbeat(
     turn: &mut Turn<'_>,
-    of: &AttemptRef,
+    reference: &AttemptRef,
     details: Option<&Proto<Payloads>>,
     identity: &str,
 ) -> Result<Reply, Reject> {
-    find_held(turn, of, identity)?;
+    find_held(turn, reference, identity)?;
     if is_too_large(turn, details.map(|details| &details.0)) {
         fail_attempt(turn, Some(by_server(HEARTBEAT_TOO_LARGE)), identity);
         // The attempt is over, and this is the only way to tell the worker so.
@@ -131,11 +131,11 @@ pub fn heartbeat(
 
 /// The start of the attempt that is meant; none if nobody holds one. A token is proof enough that its attempt
 /// was started, even where the record of it was lost.
-fn find(turn: &Turn<'_>, of: &AttemptRef, identity: &str) -> Result<Option<ActivityStart>, Reject> {
+fn find(turn: &Turn<'_>, reference: &AttemptRef, identity: &str) -> Result<Option<ActivityStart>, Reject> {
     let is_over = !turn.state.is_running() && !planted::is(Bug::StandaloneEndsTwice);
     let Some(body) = turn.state.activity().filter(|_| !is_over) else { return Err(unknown(turn)) };
     let activity = &body.activity;
-    let AttemptRef::Token(token) = of else { return Ok(activity.started.clone()) };
+    let AttemptRef::Token(token) = reference else { return Ok(activity.started.clone()) };
     let TokenTask::StandaloneActivity { attempt, started, request_id, generation } = &token.task else {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
     };
@@ -155,8 +155,8 @@ fn find(turn: &Turn<'_>, of: &AttemptRef, identity: &str) -> Result<Option<Activ
 }
 
 /// The attempt has to be in somebody's hands. Records its start again if that was lost with a former leader.
-fn find_held(turn: &mut Turn<'_>, of: &AttemptRef, identity: &str) -> Result<(), Reject> {
-    let start = find(turn, of, identity)?.ok_or_else(|| unknown(turn))?;
+fn find_held(turn: &mut Turn<'_>, reference: &AttemptRef, identity: &str) -> Result<(), Reject> {
+    let start = find(turn, reference, identity)?.ok_or_else(|| unknown(turn))?;
     if turn.state.activity().is_some_and(|body| body.activity.started.is_none()) {
         note_start(turn, start);
     }

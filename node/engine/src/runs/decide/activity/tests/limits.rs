@@ -83,7 +83,7 @@ fn heartbeat_details_that_come_with_a_failure_may_be_dropped() {
     let told = oversize(&request, &story.limits);
     expect!["(Heartbeat details exceed size limit. server final=true)"]
         .assert_eq(&told.iter().map(summary).collect::<Vec<_>>().join("\n"));
-    story.ask(Request::FailActivity { of: Of::from(&task).0, request: Box::new(request) }).unwrap();
+    story.ask(Request::FailActivity { reference: Of::from(&task).0, request: Box::new(request) }).unwrap();
     story.tells(expect![[r#"
         * retry 5 attempt=2 at=1000ms failure=(no)
     "#]]);

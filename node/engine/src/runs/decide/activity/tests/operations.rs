@@ -66,8 +66,8 @@ impl Story {
 
     /// What a heartbeat of this token hears of a pause and of a reset.
     fn hears(&mut self, task: &PollActivityTaskQueueResponse) -> Result<(bool, bool), Reject> {
-        let of = ActivityRef::Token(TaskToken::decode(&task.task_token).unwrap());
-        let beat = Request::HeartbeatActivity { of, details: None, identity: "worker".into() };
+        let reference = ActivityRef::Token(TaskToken::decode(&task.task_token).unwrap());
+        let beat = Request::HeartbeatActivity { reference, details: None, identity: "worker".into() };
         match self.ask(beat)? {
             Reply::Heartbeat { paused, reset, .. } => Ok((paused, reset)),
             other => panic!("{other:?} does not answer a heartbeat"),

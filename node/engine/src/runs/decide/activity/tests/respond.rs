@@ -140,9 +140,9 @@ fn a_workflow_task_token_is_no_activity_token() {
     let stamp = Stamp::new(story.now, 0, &story.limits);
     let turn = Turn::new(&stamp, story.execution.clone(), story.volatile.clone());
     let token = TaskToken::decode(&decide::workflow_task::held(&turn).response.task_token).unwrap();
-    let of = ActivityRef::Token(token);
+    let reference = ActivityRef::Token(token);
     let request = Box::new(RespondActivityTaskCompletedRequest::default());
-    let reject = story.ask(Request::CompleteActivity { of, request }).unwrap_err();
+    let reject = story.ask(Request::CompleteActivity { reference, request }).unwrap_err();
     assert_eq!(reject, Reject::InvalidArgument("Error deserializing task token.".into()));
 }
 
@@ -258,7 +258,7 @@ fn details_of_the_last_heartbeat_reach_the_next_attempt() {
         last_heartbeat_details: Some(payloads("most")),
         ..Default::default()
     };
-    story.ask(Request::FailActivity { of: Of::from(&task).0, request: Box::new(request) }).unwrap();
+    story.ask(Request::FailActivity { reference: Of::from(&task).0, request: Box::new(request) }).unwrap();
     let task = story.at(4000).poll();
     assert_eq!(text(task.heartbeat_details.as_ref()), "most");
 
@@ -281,7 +281,7 @@ fn a_failure_without_a_reason_is_followed_by_another_attempt() {
     let mut story = Story::scheduled(plain("a1"));
     let task = story.poll();
     let request = Box::new(RespondActivityTaskFailedRequest::default());
-    story.forget().ask(Request::FailActivity { of: Of::from(&task).0, request }).unwrap();
+    story.forget().ask(Request::FailActivity { reference: Of::from(&task).0, request }).unwrap();
     story.tells(expect![[r#"
         * retry 5 attempt=2 at=1000ms failure=none
     "#]]);
