@@ -10,7 +10,7 @@ pub mod key;
 pub mod limits;
 pub mod nesting;
 pub(crate) mod outputs;
-pub(crate) mod payload;
+pub mod payload;
 pub mod planted;
 pub mod reject;
 pub mod rows;

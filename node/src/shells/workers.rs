@@ -127,7 +127,7 @@ async fn of_cluster(router: &Router, namespace_id: &str, wanted: Wanted) -> Part
     let others = router.peers().known().into_iter().map(|(node, _)| {
         let asked = asked.clone();
         async move {
-            match router.internal_within(node, &NodeMessage::Workers(asked), ANSWER_TIMEOUT).await {
+            match send_to_within(router, node, NodeMessage::Workers(asked), ANSWER_TIMEOUT).await {
                 Ok(NodeReply::Workers(part)) => Some(part),
                 Ok(_) | Err(_) => None,
             }

@@ -3,7 +3,7 @@
 use everlog_proto::api::common::v1::{Payload, Payloads};
 
 /// A value that is JSON already.
-pub(crate) fn json(data: impl Into<Vec<u8>>) -> Payload {
+pub fn json(data: impl Into<Vec<u8>>) -> Payload {
     let metadata = [("encoding".to_owned(), b"json/plain".to_vec())].into();
     Payload { metadata, data: data.into(), ..Payload::default() }
 }

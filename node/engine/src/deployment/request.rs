@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::state::{DeploymentState, PolledQueue, Ramp};
 use crate::{
-    base::{codec::CodecError, reject::Reject, time::Time},
+    base::{reject::Reject, time::Time},
     schedule::state::Given,
 };
 use serde::{Deserialize, Serialize};
@@ -112,18 +112,7 @@ impl DeploymentRequest {
             DeploymentRequest::Counted { .. } => "deployment_drainage",
         }
     }
-
-    pub fn encode(&self) -> Vec<u8> {
-        crate::base::codec::encode(REQUEST_KIND, REQUEST_VERSION, self)
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<DeploymentRequest, CodecError> {
-        crate::base::codec::decode(REQUEST_KIND, REQUEST_VERSION, bytes)
-    }
 }
-
-const REQUEST_KIND: u8 = b'd';
-const REQUEST_VERSION: u8 = 1;
 
 /// As clients carry it.
 pub fn token_bytes(conflict_token: i64) -> Vec<u8> {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use everlog_engine::base::payload;
 use everlog_proto::api::{
-    common::v1::{Payload, Payloads},
+    common::v1::Payloads,
     enums::v1::NexusHandlerErrorRetryBehavior as Retry,
     failure::v1::{
         ApplicationFailureInfo, CanceledFailureInfo, Failure, NexusHandlerFailureInfo, failure::FailureInfo,
@@ -244,8 +245,7 @@ fn details(failure: &NexusFailure, room: &mut usize) -> Option<Payloads> {
     let left = room.checked_sub(data.len());
     *room = left.unwrap_or_default();
     left?;
-    let metadata = HashMap::from([("encoding".to_owned(), b"json/plain".to_vec())]);
-    Some(Payloads { payloads: vec![Payload { metadata, data, ..Payload::default() }] })
+    Some(Payloads { payloads: vec![payload::json(data)] })
 }
 
 #[cfg(test)]
