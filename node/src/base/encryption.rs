@@ -113,6 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_wrapped_key_is_read_as_it_was() {
+        let (master, key) = (Key([1; 32]), Key([2; 32]));
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/data-key-1.bin");
+        let wrapped = everlog_engine::testing::golden_file(path, || wrap(&master, &key).unwrap());
+        assert_eq!(unwrap(&[master], &wrapped).unwrap().0, key.0);
+    }
+
+    #[test]
     fn a_key_command_prints_fails_or_is_ended() {
         assert_eq!(output_of("echo key", COMMAND_TIMEOUT).unwrap(), b"key\n");
         assert!(output_of("echo key; exit 3", COMMAND_TIMEOUT).is_err());

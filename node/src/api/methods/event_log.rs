@@ -162,6 +162,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_cursor_is_what_it_was() {
+        let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
+        let positions: Positions = blocks.map(|block| (block, u64::from(block).pow(3))).collect();
+        let cursor = LogId::new("cluster", "ns").cursor(&positions).into_bytes();
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-cursor-1.bin");
+        assert_eq!(everlog_engine::testing::golden_file(path, || cursor.clone()), cursor);
+    }
+
+    #[test]
     fn a_cursor_counts_unchanged_and_in_its_own_log_only() {
         let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
         let positions: Positions = blocks.map(|block| (block, u64::from(block).pow(3))).collect();

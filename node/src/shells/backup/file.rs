@@ -174,6 +174,13 @@ mod tests {
     }
 
     #[test]
+    fn the_key_of_an_entry_is_what_it_was() {
+        let key = bincode::serialize(&EntryKey { shard: 1, index: 2, term: 3 }).unwrap();
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-entry-key-1.bin");
+        assert_eq!(everlog_engine::testing::golden_file(path, || key.clone()), key);
+    }
+
+    #[test]
     fn no_damage_passes_for_other_rows() {
         assert!(read(&written(false)).is_err());
         let bytes = written(true);
