@@ -31,7 +31,7 @@ DEPLOYMENT_BYTES_MAX = 480
 SCHEDULE_ID_BYTES_MAX = 977
 ACTION_ID_BYTES_MAX = 979
 # The API's WORKFLOW_TASK_FAILED.
-TASK_FAILED = 8
+TASK_FAILED = 9
 NAMES_OF_STARTS = ("workflow_id", "workflow_type.name", "task_queue.name", "task_queue.normal_name")
 
 
