@@ -36,6 +36,8 @@ const CALLS_END_AFTER: Duration = Duration::from_secs(1);
 
 /// Metadata of one call.
 const METADATA_BYTES_MAX: usize = 4 << 20;
+/// What a field counts beside its name and value (RFC 9113, 6.5.2). Many empty ones take memory too.
+const FIELD_OVERHEAD_BYTES: usize = 32;
 /// Calls with more than this are counted together.
 const METADATA_BYTES_USUAL: usize = 16 << 10;
 const METADATA_BYTES_MAX_OF_ALL: usize = 256 << 20;
@@ -44,6 +46,8 @@ const METADATA_BYTES_MAX_OF_ALL: usize = 256 << 20;
 const OWN_CALLS_MAX: usize = 200;
 /// Further calls of all connections together.
 const SHARED_CALLS_MAX: usize = 100_000;
+/// Health and reflection, which anybody may call. They get none of those.
+const OPEN_SERVICES: &str = "/grpc.";
 
 /// Calls whose empty answer says that there was nothing to do.
 const POLLS: [&str; 3] = ["PollWorkflowTaskQueue", "PollActivityTaskQueue", "PollNexusTaskQueue"];
@@ -77,10 +81,8 @@ impl Edge {
 
     fn place_for<B>(&self, request: &http::Request<B>) -> Result<OwnedSemaphorePermit, Status> {
         let own = request.extensions().get::<OwnCalls>().map(|own| &own.0);
-        let place = own
-            .into_iter()
-            .chain([&self.shared_calls])
-            .find_map(|room| room.clone().try_acquire_owned().ok());
+        let shared = (!request.uri().path().starts_with(OPEN_SERVICES)).then_some(&self.shared_calls);
+        let place = own.into_iter().chain(shared).find_map(|room| room.clone().try_acquire_owned().ok());
         place.ok_or_else(|| too_many("too many calls are under way at this node"))
     }
 }
@@ -104,7 +106,8 @@ impl Default for Headers {
 impl Headers {
     /// Lets a call in, or says why not. What is returned is held for as long as the call is under way.
     pub(super) fn admit(&self, headers: &HeaderMap) -> Result<Option<OwnedSemaphorePermit>, Status> {
-        let bytes = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>();
+        let fields = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let bytes = fields.sum::<usize>() + headers.len() * FIELD_OVERHEAD_BYTES;
         if bytes <= METADATA_BYTES_USUAL {
             return Ok(None);
         }
@@ -253,7 +256,7 @@ mod tests {
     fn the_metadata_of_all_calls_has_a_bound() {
         let with = |bytes: usize| {
             let mut headers = HeaderMap::new();
-            headers.insert("x", "x".repeat(bytes - 1).parse().expect("a value"));
+            headers.insert("x", "x".repeat(bytes - 1 - FIELD_OVERHEAD_BYTES).parse().expect("a value"));
             headers
         };
         let room = Headers::default();
@@ -283,6 +286,15 @@ mod tests {
         assert!(call(&other).is_some());
         drop(unread);
         assert!(call(&greedy).is_some());
+    }
+
+    #[test]
+    fn strangers_do_not_reach_the_shared_room() {
+        let (edge, own) = (Edge::new(watch::channel(false).1), OwnCalls::default());
+        let request = http::Request::builder().uri("/grpc.health.v1.Health/Watch").extension(own).body(());
+        let request = request.expect("a request");
+        let places: Vec<_> = std::iter::from_fn(|| edge.place_for(&request).ok()).collect();
+        assert_eq!(places.len(), OWN_CALLS_MAX);
     }
 
     #[tokio::test]
