@@ -2,7 +2,7 @@
 //!
 //! [`everlog`] puts them together. [`shard`] and [`queue`] are tasks with an inbox; [`machine`] applies committed
 //! entries. The others reach over several shards or nodes: they ask [`router`] where a key lives, and [`messages`] is
-//! the language between nodes.
+//! the language between nodes. [`context`] holds what all of them share.
 
 pub mod apart;
 pub mod ask;
@@ -13,6 +13,7 @@ pub mod barrier;
 pub mod batches;
 pub mod cluster;
 pub mod console;
+pub mod context;
 pub mod deployments;
 pub mod event_log;
 pub mod everlog;

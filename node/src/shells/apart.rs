@@ -30,8 +30,8 @@ use crate::{
     api::status::NO_LEADER,
     base::metrics::Metrics,
     shells::{
+        context::NodeContext,
         messages::{self, NodeMessage, NodeReply, misfit},
-        router::Router,
     },
 };
 
@@ -214,20 +214,20 @@ pub struct Shown {
 }
 
 /// Answers an operator, whichever node is asked.
-pub async fn answer(router: &Router, asked: Asked) -> Result<Vec<Shown>, Reject> {
+pub async fn answer(context: &NodeContext, asked: Asked) -> Result<Vec<Shown>, Reject> {
     if let Asked::Order { action, subject } = asked {
         super::audit::note(
-            router,
+            context,
             &format!("{action:?}"),
             format!("{} {} in {}", subject.what, subject.id, subject.namespace),
         )
         .await;
-        for order in orders(router, action, &subject).await? {
-            carry_out(router, order).await?;
+        for order in orders(context, action, &subject).await? {
+            carry_out(context, order).await?;
         }
     }
     let shown = |(shard, apart): (u16, Arc<Apart>)| Shown {
-        subject: shown(router, &apart.subject),
+        subject: shown(context, &apart.subject),
         shard,
         index: apart.index,
         term: apart.term,
@@ -235,15 +235,15 @@ pub async fn answer(router: &Router, asked: Asked) -> Result<Vec<Shown>, Reject>
         reason: apart.reason.clone(),
         change: apart.change.clone(),
     };
-    Ok(of_cluster(router).await?.into_iter().map(shown).collect())
+    Ok(of_cluster(context).await?.into_iter().map(shown).collect())
 }
 
 /// All that is set apart: in this node's shards, and as the leaders of the others tell.
-async fn of_cluster(router: &Router) -> Result<Vec<(u16, Arc<Apart>)>, Reject> {
-    let mut all = router.register().all();
-    for shard in router.shards().filter(|shard| router.tables().is_hollow((*shard).into())) {
+async fn of_cluster(context: &NodeContext) -> Result<Vec<(u16, Arc<Apart>)>, Reject> {
+    let mut all = context.register.all();
+    for shard in context.router.shards().filter(|shard| context.tables.is_hollow((*shard).into())) {
         let NodeReply::SetApart(found) =
-            messages::send(router, shard, NodeMessage::SetApart { shard }).await?
+            messages::send(context, shard, NodeMessage::SetApart { shard }).await?
         else {
             return Err(misfit());
         };
@@ -252,9 +252,9 @@ async fn of_cluster(router: &Router) -> Result<Vec<(u16, Arc<Apart>)>, Reject> {
     Ok(all)
 }
 
-pub fn of_shard(router: &Router, shard: u16) -> Vec<Apart> {
-    router
-        .register()
+pub fn of_shard(context: &NodeContext, shard: u16) -> Vec<Apart> {
+    context
+        .register
         .all()
         .iter()
         .filter(|(owner, _)| *owner == shard)
@@ -262,15 +262,15 @@ pub fn of_shard(router: &Router, shard: u16) -> Vec<Apart> {
         .collect()
 }
 
-fn shown(router: &Router, subject: &Subject) -> Named {
+fn shown(context: &NodeContext, subject: &Subject) -> Named {
     let (what, namespace_id, id) = subject.named();
-    let namespace = router.cluster().borrow().namespace_by_id(namespace_id).map(|found| found.name.clone());
+    let namespace = context.cluster.borrow().namespace_by_id(namespace_id).map(|found| found.name.clone());
     Named { what: what.to_owned(), namespace: namespace.unwrap_or_else(|_| namespace_id.to_owned()), id }
 }
 
-async fn orders(router: &Router, action: Action, named: &Named) -> Result<Vec<Order>, Reject> {
+async fn orders(context: &NodeContext, action: Action, named: &Named) -> Result<Vec<Order>, Reject> {
     if action == Action::SetApart {
-        let namespace = router.cluster().borrow().namespace(&named.namespace)?.id.clone();
+        let namespace = context.cluster.borrow().namespace(&named.namespace)?.id.clone();
         let standalone = |kind| Subject::Standalone(StandaloneKey::new(kind, &namespace, &named.id));
         let subject = match &*named.what {
             "workflow" => Subject::Workflow(WorkflowKey::new(&namespace, &named.id)),
@@ -280,11 +280,11 @@ async fn orders(router: &Router, action: Action, named: &Named) -> Result<Vec<Or
             "operation" => standalone(standalone::Kind::Operation),
             what => return Err(Reject::InvalidArgument(format!("no {what} can be set apart"))),
         };
-        let (reason, at) = ("an operator wanted it".to_owned(), router.clock().time());
+        let (reason, at) = ("an operator wanted it".to_owned(), context.clock.time());
         return Ok(vec![Order::SetApart { subject, reason, at }]);
     }
-    let known = of_cluster(router).await?.into_iter().map(|(_, apart)| apart.subject.clone());
-    let meant: Vec<Subject> = known.filter(|subject| shown(router, subject) == *named).collect();
+    let known = of_cluster(context).await?.into_iter().map(|(_, apart)| apart.subject.clone());
+    let meant: Vec<Subject> = known.filter(|subject| shown(context, subject) == *named).collect();
     if meant.is_empty() {
         return Err(Reject::NotFound(format!("{} {:?} is not set apart", named.what, named.id)));
     }
@@ -296,11 +296,11 @@ async fn orders(router: &Router, action: Action, named: &Named) -> Result<Vec<Or
 }
 
 /// Past the shard's own task, which may hang with this very subject.
-async fn carry_out(router: &Router, order: Order) -> Result<(), Reject> {
-    let shard = router.cluster().borrow().shard_of(order.subject().slot()).unwrap_or_default();
+async fn carry_out(context: &NodeContext, order: Order) -> Result<(), Reject> {
+    let shard = context.cluster.borrow().shard_of(order.subject().slot()).unwrap_or_default();
     let deadline = Instant::now() + LEADER_TIMEOUT;
     let index = loop {
-        match messages::send(router, shard, NodeMessage::Order { shard, order: order.clone() }).await {
+        match messages::send(context, shard, NodeMessage::Order { shard, order: order.clone() }).await {
             Ok(NodeReply::Index(index)) => break index,
             Ok(_) => return Err(misfit()),
             // The leader changes. An order that arrives twice takes effect once.
@@ -309,7 +309,7 @@ async fn carry_out(router: &Router, order: Order) -> Result<(), Reject> {
         }
     };
     // Whoever asked wants to see it at once, here.
-    let group = router.groups().get(u64::from(shard)).map_err(|_| no_leader())?;
+    let group = context.groups.get(u64::from(shard)).map_err(|_| no_leader())?;
     let applied = async {
         while !group.is_observer() && group.status().applied_index < index {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -320,8 +320,8 @@ async fn carry_out(router: &Router, order: Order) -> Result<(), Reject> {
 }
 
 /// Returns the index of the order in the log.
-pub async fn carry_out_here(router: &Router, shard: u16, order: &Order) -> Result<u64, Reject> {
-    let group = router.groups().get(u64::from(shard)).map_err(|_| no_leader())?;
+pub async fn carry_out_here(context: &NodeContext, shard: u16, order: &Order) -> Result<u64, Reject> {
+    let group = context.groups.get(u64::from(shard)).map_err(|_| no_leader())?;
     let known = *group.leadership().borrow();
     let proposed = group.propose(known.term, Payload::new(order.encode())).await;
     proposed.map(|applied| applied.index).map_err(|error| Reject::Unavailable(error.to_string()))

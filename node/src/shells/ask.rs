@@ -15,9 +15,9 @@ use everlog_proto::api::history::v1::HistoryEvent;
 use crate::{
     api::backend::{HistoryRead, Order},
     shells::{
+        context::NodeContext,
         history, machine,
         messages::{self, NodeMessage, NodeReply, misfit},
-        router::Router,
     },
 };
 
@@ -25,15 +25,15 @@ use crate::{
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Asks wherever the workflow lives.
-pub async fn anywhere(router: &Router, workflow: &WorkflowKey, ask: &Ask) -> Asked {
+pub async fn anywhere(context: &NodeContext, workflow: &WorkflowKey, ask: &Ask) -> Asked {
     let patience = match ask {
         Ask::Watch { timeout_ms, .. } => Duration::from_millis(*timeout_ms) + ANSWER_TIMEOUT,
         _ => ANSWER_TIMEOUT,
     };
     let answer = async {
-        let shard = router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
+        let shard = context.router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
         let message = NodeMessage::Ask { workflow: workflow.clone(), ask: ask.clone() };
-        match messages::send_within(router, shard, message, patience).await {
+        match messages::send_within(context, shard, message, patience).await {
             Ok(NodeReply::Asked(answer)) => answer,
             Ok(_) => Asked::Refused(misfit()),
             Err(reject) => Asked::Refused(reject),
@@ -45,11 +45,11 @@ pub async fn anywhere(router: &Router, workflow: &WorkflowKey, ask: &Ask) -> Ask
 }
 
 /// Asks a workflow whose shard this node leads.
-pub async fn here(router: &Router, workflow: &WorkflowKey, ask: &Ask) -> Asked {
-    let answer = router.call((workflow.clone(), ask.request(&workflow.workflow_id))).await;
+pub async fn here(context: &NodeContext, workflow: &WorkflowKey, ask: &Ask) -> Asked {
+    let answer = context.call((workflow.clone(), ask.request(&workflow.workflow_id))).await;
     let event = match &answer {
         Ok(Reply::State(state)) if !state.execution.is_running() => {
-            match last_event(router, &state.execution).await {
+            match last_event(context, &state.execution).await {
                 Ok(event) => event,
                 Err(reject) => return Asked::Refused(reject),
             }
@@ -60,17 +60,17 @@ pub async fn here(router: &Router, workflow: &WorkflowKey, ask: &Ask) -> Asked {
         answer,
         |_| event,
         |run_id| {
-            let value = router.tables().get(&rows::execution_key(&workflow.run(run_id)))?;
+            let value = context.tables.get(&rows::execution_key(&workflow.run(run_id)))?;
             Some(machine::state_of::<Execution>(value).ok()?.origin.request_id.clone())
         },
     )
 }
 
 /// The event that closed a run.
-async fn last_event(router: &Router, execution: &Execution) -> Result<Option<HistoryEvent>, Reject> {
+async fn last_event(context: &NodeContext, execution: &Execution) -> Result<Option<HistoryEvent>, Reject> {
     let id = execution.close_event_id;
     let read = HistoryRead { from: id, to: id, order: Order::Forward, rows_max: 1, bytes_max: usize::MAX };
-    let rows = history::read(router, execution.key(), read).await?;
+    let rows = history::read(context, execution.key(), read).await?;
     let events =
         rows.iter().filter_map(|row| run_rows::decode_history(row).ok()).flat_map(|history| history.events);
     Ok(events.into_iter().find(|event| event.event_id == id))

@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 use crate::shells::{
     barrier,
     cluster::CLUSTER_SHARD,
+    context::NodeContext,
     messages::{self, NodeMessage, NodeReply, misfit},
-    router::Router,
 };
 
 const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -106,58 +106,58 @@ impl Unrecorded {
 }
 
 /// Records that the present call has asked for something that is no decision of a shard.
-pub async fn note(router: &Router, operation: &str, subject: String) {
+pub async fn note(context: &NodeContext, operation: &str, subject: String) {
     let Some(attempt) = crate::base::audit::attempt() else { return };
     let act = Act { operation: operation.to_owned(), subject, ..attempt.act }.decided(false, None);
     // An operator must be able to act also while shard 0 cannot write.
-    let written = Box::pin(messages::send(router, CLUSTER_SHARD, NodeMessage::Record(vec![act.clone()])));
+    let written = Box::pin(messages::send(context, CLUSTER_SHARD, NodeMessage::Record(vec![act.clone()])));
     if !matches!(timeout(NOTE_TIMEOUT, written).await, Ok(Ok(_))) {
-        router.unrecorded().add(act);
+        context.unrecorded.add(act);
     }
 }
 
 /// Writes them for ever. Those that a change of the leader leaves in doubt may be written twice.
-pub async fn keep_recording(router: Router) {
+pub async fn keep_recording(context: NodeContext) {
     loop {
         sleep(Duration::from_secs(1)).await;
-        router.unrecorded().write_page(|acts| record(router.clone(), acts)).await;
+        context.unrecorded.write_page(|acts| record(context.clone(), acts)).await;
     }
 }
 
 /// Writes all that wait, before a stop. The caller bounds the time.
-pub async fn flush(router: Router) {
-    router.unrecorded().flush(|acts| record(router.clone(), acts)).await;
+pub async fn flush(context: NodeContext) {
+    context.unrecorded.flush(|acts| record(context.clone(), acts)).await;
 }
 
-async fn record(router: Router, acts: Vec<Act>) -> bool {
-    messages::send(&router, CLUSTER_SHARD, NodeMessage::Record(acts)).await.is_ok()
+async fn record(context: NodeContext, acts: Vec<Act>) -> bool {
+    messages::send(&context, CLUSTER_SHARD, NodeMessage::Record(acts)).await.is_ok()
 }
 
 /// Writes an envelope without an entry, as the leader of a shard.
 pub async fn write(
-    router: &Router,
+    context: &NodeContext,
     shard: u16,
     acts: Vec<Act>,
     expired: Vec<(u16, Time)>,
 ) -> Result<(), Reject> {
-    router.propose(shard, Envelope { at: router.clock().time(), acts, expired }.around(&[])).await
+    context.propose(shard, Envelope { at: context.clock.time(), acts, expired }.around(&[])).await
 }
 
 /// The next records in the order of time: of a shard that this node leads, or of all.
 pub async fn read(
-    router: &Router,
+    context: &NodeContext,
     shard: Option<u16>,
     cursor: AuditCursor,
 ) -> Result<Vec<AuditRecord>, Reject> {
     if let Some(shard) = shard {
-        barrier::committed_here(router, shard).await?;
-        return page(router, shard, cursor, Time::NEVER).await;
+        barrier::committed_here(context, shard).await?;
+        return page(context, shard, cursor, Time::NEVER).await;
     }
     let read_shard = |shard| {
-        messages::send(router, shard, NodeMessage::Audit { shard: Some(shard), cursor: cursor.clone() })
+        messages::send(context, shard, NodeMessage::Audit { shard: Some(shard), cursor: cursor.clone() })
     };
     let mut all = Vec::new();
-    for reply in futures::future::try_join_all(router.shards().map(read_shard)).await? {
+    for reply in futures::future::try_join_all(context.router.shards().map(read_shard)).await? {
         let NodeReply::Audit(records) = reply else { return Err(misfit()) };
         all.extend(records);
     }
@@ -165,17 +165,17 @@ pub async fn read(
 }
 
 async fn page(
-    router: &Router,
+    context: &NodeContext,
     shard: u16,
     cursor: AuditCursor,
     before: Time,
 ) -> Result<Vec<AuditRecord>, Reject> {
-    let router = router.clone();
+    let context = context.clone();
     let read = tokio::task::spawn_blocking(move || {
         // Any block may have been the first of a shard, before a restore.
-        let rows = router.register().blocks(shard).flat_map(|slot| {
+        let rows = context.register.blocks(shard).flat_map(|slot| {
             let from = cursor.read.get(&slot).map_or(cursor.since, |last| Time(last.0.saturating_add(1)));
-            router.tables().scan(row_key(slot, from.min(before)), row_key(slot, before)).take(PAGE_RECORDS)
+            context.tables.scan(row_key(slot, from.min(before)), row_key(slot, before)).take(PAGE_RECORDS)
         });
         rows.map(|(_, value)| AuditRecord::decode(&value.to_bytes())).collect::<Result<_, _>>()
     });
@@ -190,27 +190,27 @@ fn earliest(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
 }
 
 /// Removes old records of the shards that this node leads, for ever. None if `retention` is zero.
-pub async fn expire(router: Router, retention: Duration) {
+pub async fn expire(context: NodeContext, retention: Duration) {
     while !retention.is_zero() {
         sleep(EXPIRE_EVERY).await;
-        for shard in router.shards() {
-            if let Err(reject) = expire_in(&router, shard, router.clock().time() - retention).await {
+        for shard in context.router.shards() {
+            if let Err(reject) = expire_in(&context, shard, context.clock.time() - retention).await {
                 tracing::warn!(shard, ?reject, "old records of the audit log stay for now");
             }
         }
     }
 }
 
-async fn expire_in(router: &Router, shard: u16, before: Time) -> Result<(), Reject> {
+async fn expire_in(context: &NodeContext, shard: u16, before: Time) -> Result<(), Reject> {
     let mut cursor = AuditCursor::default();
-    while router.leads(shard) && router.clock().is_certain() {
+    while context.router.leads(shard) && context.clock.is_certain() {
         let expired: Vec<_> =
-            page(router, shard, cursor.clone(), before).await?.iter().map(|it| (it.slot, it.at)).collect();
+            page(context, shard, cursor.clone(), before).await?.iter().map(|it| (it.slot, it.at)).collect();
         if expired.is_empty() {
             break;
         }
         cursor.read.extend(expired.clone());
-        write(router, shard, Vec::new(), expired).await?;
+        write(context, shard, Vec::new(), expired).await?;
     }
     Ok(())
 }

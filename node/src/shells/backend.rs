@@ -45,6 +45,7 @@ use crate::{
     host::Node,
     shells::{
         cluster,
+        context::NodeContext,
         deployments::{self},
         history,
         list::{self, ListQuery, Listed},
@@ -52,14 +53,14 @@ use crate::{
         messenger,
         nexus::{self, NexusDispatch},
         queue::{Polled, QueuesHandle},
-        router::{self, Router},
+        router,
         workers::{self},
     },
 };
 
 pub struct NodeBackend {
     pub node: Node,
-    pub router: Router,
+    pub context: NodeContext,
     pub queues: QueuesHandle,
     pub time: Option<Arc<TimeSkipping>>,
     pub stopping: tokio::sync::watch::Receiver<bool>,
@@ -73,7 +74,7 @@ impl NodeBackend {
         if let Some(version) = &version {
             let name = if kind == QueueKind::Sticky { &poll.normal_queue } else { &poll.queue };
             let queue = deployments::polled_queue(name, kind);
-            deployments::register(&self.router, &poll.namespace_id, version, queue).await?;
+            deployments::register(&self.context, &poll.namespace_id, version, queue).await?;
         }
         let key = key.of_version(version);
         let patience = poll.deadline.saturating_duration_since(Instant::now());
@@ -123,25 +124,25 @@ impl NodeBackend {
         page_size: usize,
         token: &[u8],
     ) -> Result<(Vec<Row>, Vec<u8>), CallError> {
-        let token = PageToken::decode(token)?.unwrap_or_else(|| PageToken::first(self.router.clock().time()));
+        let token = PageToken::decode(token)?.unwrap_or_else(|| PageToken::first(self.context.clock.time()));
         let (after, now) = (token.after.clone(), Some(token.now));
         let query =
             ListQuery { after, purpose: Purpose::List, now, ..ListQuery::new(listed, namespace_id, query) };
-        let filter = list::parse(&self.router, &query)?;
+        let filter = list::parse(&self.context, &query)?;
         let most = token.rows_max(&filter, page_size);
         if most == 0 {
             return Ok(Default::default());
         }
-        let listed = list::of_cluster(&self.router, ListQuery { most, ..query }).await?;
+        let listed = list::of_cluster(&self.context, ListQuery { most, ..query }).await?;
         let next = token.next(&filter, page_size, &listed).map(|next| next.encode()).unwrap_or_default();
         let rows: Result<Vec<Row>, _> = listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
         Ok((rows.map_err(|error| Reject::Internal(error.to_string()))?, next))
     }
 
     async fn counted(&self, listed: Listed, namespace_id: &str, query: &str) -> Result<Counts, CallError> {
-        let now = Some(self.router.clock().time());
+        let now = Some(self.context.clock.time());
         let query = ListQuery { purpose: Purpose::Count, now, ..ListQuery::new(listed, namespace_id, query) };
-        Ok(list::count_of_cluster(&self.router, query).await?)
+        Ok(list::count_of_cluster(&self.context, query).await?)
     }
 }
 
@@ -156,7 +157,7 @@ impl Backend for NodeBackend {
     }
 
     fn locate(&self, slot: u16) -> Place {
-        match self.router.place(self.router.shard_of_slot(slot)) {
+        match self.context.router.place(self.context.router.shard_of_slot(slot)) {
             router::Place::Here { shard } => Place::Here(u64::from(shard)),
             router::Place::There { node, .. } => Place::There(node),
             router::Place::Nowhere { .. } => Place::Unknown,
@@ -172,19 +173,19 @@ impl Backend for NodeBackend {
     }
 
     fn record(&self, act: everlog_engine::base::audit::Act) {
-        self.router.unrecorded().add(act);
+        self.context.unrecorded.add(act);
     }
 
     async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError> {
-        Ok(super::usage::stored_bytes(&self.router, namespace_id).await?)
+        Ok(super::usage::stored_bytes(&self.context, namespace_id).await?)
     }
 
     async fn retain_events(&self, namespace_id: &str, retention: Duration) -> Result<(), CallError> {
-        Ok(super::event_log::retain(&self.router, namespace_id, retention).await?)
+        Ok(super::event_log::retain(&self.context, namespace_id, retention).await?)
     }
 
     async fn read_events(&self, query: &event_log::read::Query) -> Result<event_log::read::Page, CallError> {
-        Ok(super::event_log::read(&self.router, query).await?)
+        Ok(super::event_log::read(&self.context, query).await?)
     }
 
     async fn stopping(&self) {
@@ -202,12 +203,12 @@ impl Backend for NodeBackend {
     async fn call(&self, shard: u64, request: SubjectRequest, deadline: Instant) -> Result<Reply, CallError> {
         // It may start activities eagerly.
         if matches!(request, SubjectRequest::Workflow(_, RunRequest::CompleteWorkflowTask { .. })) {
-            self.router.know_limits().await.map_err(|_| CallError::NotHere)?;
+            self.context.know_limits().await.map_err(|_| CallError::NotHere)?;
         }
         // A leader that is leaving, or not in office yet, does nothing: the call may be made again, whatever it is.
-        let serves = self.router.leads(shard as u16)
+        let serves = self.context.router.leads(shard as u16)
             && self.node.groups.get(shard).is_ok_and(|group| !group.is_closed());
-        let Some(shard) = self.router.shard(shard as u16).filter(|_| serves) else {
+        let Some(shard) = self.context.shard(shard as u16).filter(|_| serves) else {
             return Err(CallError::NotHere);
         };
         match tokio::time::timeout_at(deadline, shard.call(request)).await {
@@ -217,19 +218,19 @@ impl Backend for NodeBackend {
     }
 
     fn deployment(&self, key: &DeploymentKey) -> Option<Arc<DeploymentState>> {
-        self.router.deployments().read().get(key).cloned()
+        self.context.deployments.read().get(key).cloned()
     }
 
     async fn in_force(&self, key: &DeploymentKey) {
-        deployments::in_force(&self.router, key).await;
+        deployments::in_force(&self.context, key).await;
     }
 
     fn deployments(&self, namespace_id: &str) -> usize {
-        self.router.deployments().read().count(namespace_id)
+        self.context.deployments.read().count(namespace_id)
     }
 
     async fn list_deployments(&self, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError> {
-        Ok(deployments::list(&self.router, namespace_id).await?)
+        Ok(deployments::list(&self.context, namespace_id).await?)
     }
 
     async fn queue_seen(
@@ -238,7 +239,7 @@ impl Backend for NodeBackend {
         version: &WorkerVersion,
         queue: &PolledQueue,
     ) -> Result<QueueSeen, CallError> {
-        Ok(deployments::seen(&self.router, namespace_id, version, queue).await?)
+        Ok(deployments::seen(&self.context, namespace_id, version, queue).await?)
     }
 
     async fn forward(
@@ -254,7 +255,7 @@ impl Backend for NodeBackend {
     }
 
     async fn history(&self, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, CallError> {
-        Ok(history::read(&self.router, run, read).await?)
+        Ok(history::read(&self.context, run, read).await?)
     }
 
     async fn poll_workflow_task(
@@ -313,15 +314,15 @@ impl Backend for NodeBackend {
         within: Duration,
     ) -> NexusAnswered {
         let (namespace_id, queue, request) = (namespace_id.to_owned(), queue.to_owned(), Proto(request));
-        nexus::dispatch(&self.router, NexusDispatch { namespace_id, queue, request, within }).await
+        nexus::dispatch(&self.context, NexusDispatch { namespace_id, queue, request, within }).await
     }
 
     async fn complete_nexus_operation(&self, completion: Completion) -> Result<NexusOutcome, CallError> {
-        Ok(messenger::complete(&self.router, completion).await?)
+        Ok(messenger::complete(&self.context, completion).await?)
     }
 
     async fn shutdown_worker(&self, worker: WorkerShutdown) {
-        workers::shut_down(&self.router, worker).await;
+        workers::shut_down(&self.context, worker).await;
     }
 
     async fn configure_task_queue(
@@ -331,7 +332,7 @@ impl Backend for NodeBackend {
     ) -> Result<TaskQueueConfig, CallError> {
         let (namespace_id, request) = (namespace_id.to_owned(), Proto(request));
         let request = engine_cluster::Request::ConfigureTaskQueue { namespace_id, request };
-        match cluster::decide(&self.router, request).await? {
+        match cluster::decide(&self.context, request).await? {
             engine_cluster::Reply::TaskQueue(settings) => Ok(settings.config()),
             _ => Err(Reject::Unavailable("the cluster answered something else, please retry".into()).into()),
         }
@@ -352,13 +353,13 @@ impl Backend for NodeBackend {
             request.task_queue.as_ref().is_some_and(|queue| queue.kind == TaskQueueKind::Sticky as i32);
         if request.report_config {
             // What was set through another node a moment ago is to be seen.
-            cluster::refresh(&self.router).await?;
+            cluster::refresh(&self.context).await?;
         }
         let settings =
-            self.router.cluster().borrow().task_queue(namespace_id, name, request.task_queue_type()).cloned();
+            self.context.cluster.borrow().task_queue(namespace_id, name, request.task_queue_type()).cloned();
         let described = self.queues.describe(queue_key(namespace_id, name, kind), true).await;
         let described = described.unwrap_or_else(Description::of_nothing);
-        let versioning_info = deployments::versioning_info(&self.router, namespace_id, name, kind);
+        let versioning_info = deployments::versioning_info(&self.context, namespace_id, name, kind);
         let rate = rate_in_force(settings.as_deref(), described.worker_rate);
         let mut response = DescribeTaskQueueResponse {
             pollers: described.pollers,
@@ -453,7 +454,7 @@ impl Backend for NodeBackend {
     }
 
     fn hear_workers(&self, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
-        workers::hear(&self.router, namespace_id, heartbeats);
+        workers::hear(&self.context, namespace_id, heartbeats);
     }
 
     async fn list_workers(
@@ -463,19 +464,19 @@ impl Backend for NodeBackend {
         after: Option<String>,
         page_size: usize,
     ) -> Result<WorkerPage, CallError> {
-        Ok(workers::list(&self.router, namespace_id, choice, after, page_size).await)
+        Ok(workers::list(&self.context, namespace_id, choice, after, page_size).await)
     }
 
     async fn count_workers(&self, namespace_id: &str, choice: &Choice) -> Result<i64, CallError> {
-        Ok(workers::count(&self.router, namespace_id, choice).await)
+        Ok(workers::count(&self.context, namespace_id, choice).await)
     }
 
     async fn describe_worker(&self, namespace_id: &str, key: &str) -> Result<WorkerHeartbeat, CallError> {
-        Ok(workers::describe(&self.router, namespace_id, key).await?)
+        Ok(workers::describe(&self.context, namespace_id, key).await?)
     }
 
     fn cluster(&self) -> ClusterView {
-        let shards = self.router.cluster().borrow().slots.shards().len();
+        let shards = self.context.cluster.borrow().slots.shards().len();
         ClusterView {
             cluster_id: self.node.identity.cluster_id().unwrap_or_default().to_owned(),
             cluster_name: "active".into(),
@@ -485,49 +486,49 @@ impl Backend for NodeBackend {
     }
 
     fn endpoints(&self) -> Vec<Endpoint> {
-        let cluster = self.router.cluster().borrow().clone();
+        let cluster = self.context.cluster.borrow().clone();
         cluster.endpoints.values().map(|endpoint| cluster.shown_endpoint(endpoint)).collect()
     }
 
     fn endpoint_by_name(&self, name: &str) -> Option<Endpoint> {
-        let cluster = self.router.cluster().borrow().clone();
+        let cluster = self.context.cluster.borrow().clone();
         cluster.endpoint_by_name(name).map(|endpoint| cluster.shown_endpoint(endpoint))
     }
 
     async fn change_endpoint(&self, change: engine_cluster::Request) -> Result<Option<Endpoint>, CallError> {
-        match cluster::decide(&self.router, change).await? {
+        match cluster::decide(&self.context, change).await? {
             engine_cluster::Reply::Endpoint(endpoint) => {
-                Ok(Some(self.router.cluster().borrow().shown_endpoint(&endpoint)))
+                Ok(Some(self.context.cluster.borrow().shown_endpoint(&endpoint)))
             }
             _ => Ok(None),
         }
     }
 
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
-        self.router.cluster().borrow().namespace(name).ok().map(|namespace| shown(namespace))
+        self.context.cluster.borrow().namespace(name).ok().map(|namespace| shown(namespace))
     }
 
     fn namespace_by_id(&self, id: &str) -> Option<Arc<Namespace>> {
-        self.router.cluster().borrow().namespace_by_id(id).ok().map(|namespace| shown(namespace))
+        self.context.cluster.borrow().namespace_by_id(id).ok().map(|namespace| shown(namespace))
     }
 
     fn namespaces(&self) -> Vec<Arc<Namespace>> {
-        self.router.cluster().borrow().namespaces.values().map(|namespace| shown(namespace)).collect()
+        self.context.cluster.borrow().namespaces.values().map(|namespace| shown(namespace)).collect()
     }
 
     async fn refresh_cluster(&self) -> Result<(), CallError> {
-        Ok(cluster::refresh(&self.router).await?)
+        Ok(cluster::refresh(&self.context).await?)
     }
 
     fn cluster_state(&self) -> Arc<engine_cluster::Cluster> {
-        self.router.cluster().borrow().clone()
+        self.context.cluster.borrow().clone()
     }
 
     async fn change_cluster(
         &self,
         request: engine_cluster::Request,
     ) -> Result<engine_cluster::Reply, CallError> {
-        Ok(cluster::decide(&self.router, request).await?)
+        Ok(cluster::decide(&self.context, request).await?)
     }
 
     async fn register_namespace(&self, namespace: Namespace) -> Result<(), CallError> {
@@ -541,7 +542,7 @@ impl Backend for NodeBackend {
             data: namespace.data.into_iter().collect(),
             ..Default::default()
         };
-        cluster::decide(&self.router, engine_cluster::Request::RegisterNamespace(Proto(request))).await?;
+        cluster::decide(&self.context, engine_cluster::Request::RegisterNamespace(Proto(request))).await?;
         Ok(())
     }
 
@@ -561,12 +562,12 @@ impl Backend for NodeBackend {
             }),
             ..Default::default()
         };
-        cluster::decide(&self.router, engine_cluster::Request::UpdateNamespace(Proto(request))).await?;
+        cluster::decide(&self.context, engine_cluster::Request::UpdateNamespace(Proto(request))).await?;
         self.namespace_by_id(id).ok_or_else(|| Reject::NamespaceNotFound { namespace: id.to_owned() }.into())
     }
 
     fn search_attributes(&self, namespace_id: &str) -> Option<BTreeMap<String, IndexedValueType>> {
-        let cluster = self.router.cluster().borrow().clone();
+        let cluster = self.context.cluster.borrow().clone();
         let namespace = cluster.namespace_by_id(namespace_id).ok()?;
         let types = namespace.custom_attributes().into_iter();
         Some(
@@ -592,7 +593,7 @@ impl Backend for NodeBackend {
                 engine_cluster::Request::RemoveSearchAttributes { namespace, attributes }
             }
         };
-        cluster::decide(&self.router, request).await?;
+        cluster::decide(&self.context, request).await?;
         Ok(())
     }
 }

@@ -48,9 +48,10 @@ use crate::{
     consensus::folder::FORM,
     shells::{
         barrier,
+        context::NodeContext,
         members::NO_MAJORITY,
         messages::{self, NodeMessage, NodeReply, misfit},
-        router::{Place, Router},
+        router::Place,
     },
 };
 use file::Header;
@@ -111,7 +112,7 @@ struct Cut {
 
 /// Rows that nodes keep as they are until this is dropped.
 struct Pinned {
-    router: Router,
+    context: NodeContext,
     id: u64,
     /// By shard.
     nodes: Vec<u64>,
@@ -120,46 +121,49 @@ struct Pinned {
 impl Drop for Pinned {
     fn drop(&mut self) {
         for node in BTreeSet::from_iter(self.nodes.drain(..)) {
-            let (router, id) = (self.router.clone(), self.id);
+            let (context, id) = (self.context.clone(), self.id);
             // A node that does not hear this lets go after a while.
-            tokio::spawn(async move { ask(&router, node, SourceRequest::Unpin { id }).await });
+            tokio::spawn(async move { ask(&context, node, SourceRequest::Unpin { id }).await });
         }
     }
 }
 
 impl Cut {
     /// It is incremental if the logs reach back to `base`. This node makes no other one while the guard lives.
-    async fn make(router: &Router, base: Option<&Header>) -> anyhow::Result<(Cut, OwnedMutexGuard<()>)> {
-        let turn = timeout(READER_PATIENCE, router.backups().one_at_a_time.clone().lock_owned());
+    async fn make(
+        context: &NodeContext,
+        base: Option<&Header>,
+    ) -> anyhow::Result<(Cut, OwnedMutexGuard<()>)> {
+        let turn = timeout(READER_PATIENCE, context.backups.one_at_a_time.clone().lock_owned());
         let turn = turn.await.context("this node is still busy with another backup")?;
         for _ in 0..ATTEMPTS {
             // Nobody is held up while a shard has no leader.
-            if let Ok(Ok(_)) = timeout(LEADER_TIMEOUT, committed(router)).await {
+            if let Ok(Ok(_)) = timeout(LEADER_TIMEOUT, committed(context)).await {
                 let began = Instant::now();
                 let held = async {
-                    hold(router, HOLD_MILLIS).await;
-                    Cut::find(router, base).await
+                    hold(context, HOLD_MILLIS).await;
+                    Cut::find(context, base).await
                 };
                 let found = timeout(Duration::from_millis(HOLD_MILLIS.into()), held).await;
-                hold(router, 0).await;
+                hold(context, 0).await;
                 if let Ok(Ok(cut)) = found {
                     tracing::info!(held_ms = began.elapsed().as_millis() as u64, "a backup begins");
                     return Ok((cut, turn));
                 }
             }
-            ensure!(timeout(ATTEMPT_PAUSE, router.peers().cut_off()).await.is_err(), NO_MAJORITY);
+            ensure!(timeout(ATTEMPT_PAUSE, context.peers.cut_off()).await.is_err(), NO_MAJORITY);
         }
         Err(anyhow!("a shard has no leader; `everlog cluster status` shows which"))
     }
 
-    async fn find(router: &Router, base: Option<&Header>) -> Result<Cut, Reject> {
-        let mut before = committed(router).await?;
+    async fn find(context: &NodeContext, base: Option<&Header>) -> Result<Cut, Reject> {
+        let mut before = committed(context).await?;
         loop {
             // Entries that were proposed before the hold are still being committed.
-            let now = committed(router).await?;
+            let now = committed(context).await?;
             if now == before {
-                let cut = Cut::pin(router, base).await?;
-                if committed(router)
+                let cut = Cut::pin(context, base).await?;
+                if committed(context)
                     .await?
                     .iter()
                     .zip(&cut.header.ends)
@@ -173,30 +177,32 @@ impl Cut {
     }
 
     /// Pins each shard on its leader.
-    async fn pin(router: &Router, base: Option<&Header>) -> Result<Cut, Reject> {
-        let node =
-            |shard| if let Place::There { node, .. } = router.place(shard) { node } else { router.me() };
-        let id = router.clock().seed();
-        let pinned = Pinned { router: router.clone(), id, nodes: router.shards().map(node).collect() };
+    async fn pin(context: &NodeContext, base: Option<&Header>) -> Result<Cut, Reject> {
+        let node = |shard| {
+            if let Place::There { node, .. } = context.router.place(shard) { node } else { context.me }
+        };
+        let id = context.clock.seed();
+        let pinned =
+            Pinned { context: context.clone(), id, nodes: context.router.shards().map(node).collect() };
         let mut header = Header {
             form: FORM,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             feature_level: 0,
-            cluster_id: router.peers().identity().cluster_id().unwrap_or_default().to_owned(),
-            time: router.clock().time(),
+            cluster_id: context.peers.identity().cluster_id().unwrap_or_default().to_owned(),
+            time: context.clock.time(),
             ends: Vec::new(),
             base: None,
         };
         let base = base.filter(|it| it.cluster_id == header.cluster_id && it.time < header.time);
         let since = &base.map(|base| base.ends.clone()).unwrap_or_default();
         let asked = BTreeSet::from_iter(pinned.nodes.clone()).into_iter().map(|node| async move {
-            ask(router, node, SourceRequest::Pin { id, since: since.clone() })
+            ask(context, node, SourceRequest::Pin { id, since: since.clone() })
                 .await
                 .map(|reply| (node, reply))
         });
         let replies = BTreeMap::from_iter(try_join_all(asked).await?);
         let mut is_incremental = true;
-        for (shard, node) in router.shards().zip(&pinned.nodes) {
+        for (shard, node) in context.router.shards().zip(&pinned.nodes) {
             let SourceReply::Pinned { shards, feature_level } = &replies[node] else { return Err(misfit()) };
             let (end, continues) = shards.get(&shard).ok_or_else(misfit)?;
             header.ends.push(*end);
@@ -206,24 +212,24 @@ impl Cut {
         header.base = base.filter(|_| is_incremental).map(Header::name);
         let cursors = match is_incremental {
             true => since.iter().map(|end| Cursor::Entry(end.index + 1)).collect(),
-            false => router.shards().map(|_| Cursor::Row(Vec::new())).collect(),
+            false => context.router.shards().map(|_| Cursor::Row(Vec::new())).collect(),
         };
         Ok(Cut { header, pinned, cursors })
     }
 
     /// Blocks for as long as it takes to read everything. The shards take turns, so that no pin is idle.
     fn write(self, to: impl Write, encryption: &Encryption) -> io::Result<()> {
-        let Pinned { router, id, nodes } = &self.pinned;
+        let Pinned { context, id, nodes } = &self.pinned;
         let to = sealed::writer(to, encryption).map_err(|error| io::Error::other(format!("{error:#}")))?;
         let mut writer = file::Writer::new(to, &self.header)?;
-        let mut left: VecDeque<(u16, Cursor)> = router.shards().zip(self.cursors).collect();
+        let mut left: VecDeque<(u16, Cursor)> = context.router.shards().zip(self.cursors).collect();
         while let Some((shard, from)) = left.pop_front() {
             let node = nodes[usize::from(shard)];
             let failed = |reject| {
                 io::Error::other(format!("shard {shard} on node {node}: {}", of_reject(reject).message()))
             };
             let page =
-                Handle::current().block_on(ask(router, node, SourceRequest::Read { id: *id, shard, from }));
+                Handle::current().block_on(ask(context, node, SourceRequest::Read { id: *id, shard, from }));
             let SourceReply::Page { records, next } = page.map_err(failed)? else {
                 return Err(failed(misfit()));
             };
@@ -234,30 +240,30 @@ impl Cut {
     }
 }
 
-async fn ask(router: &Router, node: u64, request: SourceRequest) -> Result<SourceReply, Reject> {
-    match messages::send_to_within(router, node, NodeMessage::Backup(request), PAGE_TIMEOUT).await? {
+async fn ask(context: &NodeContext, node: u64, request: SourceRequest) -> Result<SourceReply, Reject> {
+    match messages::send_to_within(context, node, NodeMessage::Backup(request), PAGE_TIMEOUT).await? {
         NodeReply::Backup(reply) => Ok(reply),
         _ => Err(misfit()),
     }
 }
 
-async fn committed(router: &Router) -> Result<Vec<u64>, Reject> {
-    try_join_all(router.shards().map(|shard| barrier::committed(router, shard))).await
+async fn committed(context: &NodeContext) -> Result<Vec<u64>, Reject> {
+    try_join_all(context.router.shards().map(|shard| barrier::committed(context, shard))).await
 }
 
-async fn hold(router: &Router, millis: u16) {
-    join_all(router.shards().map(|shard| messages::send(router, shard, NodeMessage::Hold { shard, millis })))
-        .await;
+async fn hold(context: &NodeContext, millis: u16) {
+    let tell = |shard| messages::send(context, shard, NodeMessage::Hold { shard, millis });
+    join_all(context.router.shards().map(tell)).await;
 }
 
 /// The bytes of a backup file, for an operator. `base` is a header as JSON; anything else asks for a full backup.
 pub async fn stream(
-    router: &Router,
+    context: &NodeContext,
     base: &str,
     encryption: Encryption,
 ) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-    super::audit::note(router, "Backup", String::new()).await;
-    let made = Cut::make(router, serde_json::from_str(base).ok().as_ref()).await;
+    super::audit::note(context, "Backup", String::new()).await;
+    let made = Cut::make(context, serde_json::from_str(base).ok().as_ref()).await;
     let (cut, turn) = made.map_err(|error| Status::unavailable(error.to_string()))?;
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     let writing = spawn_blocking(move || {

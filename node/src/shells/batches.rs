@@ -33,9 +33,9 @@ use tokio::{task::JoinHandle, time::Instant};
 
 use crate::shells::{
     cluster,
+    context::NodeContext,
     list::{self, ListQuery, Listed},
     messages::{self, NodeMessage},
-    router::Router,
 };
 
 /// Targets between two notes of how far a batch has come.
@@ -61,10 +61,10 @@ const SHARD: u64 = 0;
 type Name = (String, String, String);
 
 /// Carries out all batches while this node leads shard 0.
-pub async fn carry_out(router: Router) {
-    let Ok(group) = router.groups().get(SHARD) else { return };
+pub async fn carry_out(context: NodeContext) {
+    let Ok(group) = context.groups.get(SHARD) else { return };
     let mut leadership = group.leadership();
-    let mut view = router.cluster().clone();
+    let mut view = context.cluster.clone();
     let mut under_way: BTreeMap<Name, JoinHandle<()>> = BTreeMap::new();
     loop {
         let leads = leadership.borrow_and_update().is_me;
@@ -77,8 +77,8 @@ pub async fn carry_out(router: Router) {
             keep
         });
         for name in wanted {
-            let router = router.clone();
-            under_way.entry(name.clone()).or_insert_with(|| tokio::spawn(run(router, name)));
+            let context = context.clone();
+            under_way.entry(name.clone()).or_insert_with(|| tokio::spawn(run(context, name)));
         }
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
@@ -94,18 +94,18 @@ fn running(cluster: &Cluster) -> Vec<Name> {
 }
 
 /// One batch, until it has ended or somebody else carries it out.
-async fn run(router: Router, (namespace_id, job_id, run_id): Name) {
+async fn run(context: NodeContext, (namespace_id, job_id, run_id): Name) {
     let mut met: HashSet<String> = HashSet::new();
     let mut pause = TRY_PAUSE_MIN;
     loop {
-        let view = router.cluster().borrow().clone();
+        let view = context.cluster.borrow().clone();
         let Ok(batch) = batches::find(&view, &namespace_id, &job_id).cloned() else { return };
         if !batch.is_running() || batch.run_id != run_id {
             return;
         }
         let progress = match &batch.page {
-            Some(page) => Ok(operate(&router, &batch, page, &mut met).await),
-            None => next_page(&router, &batch).await,
+            Some(page) => Ok(operate(&context, &batch, page, &mut met).await),
+            None => next_page(&context, &batch).await,
         };
         match progress {
             Ok(what) => {
@@ -117,7 +117,7 @@ async fn run(router: Router, (namespace_id, job_id, run_id): Name) {
                     from: batch.cursor.clone(),
                     what,
                 };
-                match cluster::decide_here(&router, Request::StepBatch(step)).await {
+                match cluster::decide_here(&context, Request::StepBatch(step)).await {
                     Ok(_) => continue,
                     // Stopped, or carried out elsewhere.
                     Err(Reject::NotFound(_)) => return,
@@ -128,7 +128,7 @@ async fn run(router: Router, (namespace_id, job_id, run_id): Name) {
                 // Its query has no meaning, and never will.
                 tracing::debug!(%job_id, why, "a batch fails");
                 let (namespace_id, job_id) = (namespace_id.clone(), job_id.clone());
-                if cluster::decide_here(&router, Request::StopBatch { namespace_id, job_id }).await.is_ok() {
+                if cluster::decide_here(&context, Request::StopBatch { namespace_id, job_id }).await.is_ok() {
                     return;
                 }
             }
@@ -140,16 +140,16 @@ async fn run(router: Router, (namespace_id, job_id, run_id): Name) {
 }
 
 /// The targets that are next.
-async fn next_page(router: &Router, batch: &Batch) -> Result<Progress, Reject> {
+async fn next_page(context: &NodeContext, batch: &Batch) -> Result<Progress, Reject> {
     let total = match batch.total {
-        None => Some(count(router, batch).await?),
+        None => Some(count(context, batch).await?),
         Some(_) => None,
     };
-    Ok(Progress::Page { page: page_of(router, batch).await?, total })
+    Ok(Progress::Page { page: page_of(context, batch).await?, total })
 }
 
 /// Operates on a page.
-async fn operate(router: &Router, batch: &Batch, page: &Page, met: &mut HashSet<String>) -> Progress {
+async fn operate(context: &NodeContext, batch: &Batch, page: &Page, met: &mut HashSet<String>) -> Progress {
     let (mut completed, mut failed) = (0, 0);
     let asked = batch.request.max_operations_per_second;
     let rate = if asked > 0.0 { f64::from(asked) } else { OPERATIONS_PER_SECOND };
@@ -160,7 +160,7 @@ async fn operate(router: &Router, batch: &Batch, page: &Page, met: &mut HashSet<
         let work = Work::new(batch, &workflow_id, &run_id);
         async move {
             tokio::time::sleep_until(at).await;
-            let done = patiently(router, &work).await;
+            let done = patiently(context, &work).await;
             (format!("{workflow_id}\0{run_id}"), done)
         }
     });
@@ -186,12 +186,12 @@ fn query(batch: &Batch, after: Vec<u8>, most: usize) -> ListQuery {
     ListQuery { after, most, now: Some(batch.start_time), ..all }
 }
 
-async fn count(router: &Router, batch: &Batch) -> Result<i64, Reject> {
-    Ok(list::count_of_cluster(router, query(batch, Vec::new(), 0)).await?.total)
+async fn count(context: &NodeContext, batch: &Batch) -> Result<i64, Reject> {
+    Ok(list::count_of_cluster(context, query(batch, Vec::new(), 0)).await?.total)
 }
 
 /// The targets behind the cursor.
-async fn page_of(router: &Router, batch: &Batch) -> Result<Page, Reject> {
+async fn page_of(context: &NodeContext, batch: &Batch) -> Result<Page, Reject> {
     let named = batches::targets_of(&batch.request);
     if !named.is_empty() {
         let done = batch.cursor.clone().try_into().map_or(0, u64::from_be_bytes) as usize;
@@ -201,7 +201,7 @@ async fn page_of(router: &Router, batch: &Batch) -> Result<Page, Reject> {
         let ends = targets.len() < PAGE_TARGETS_MAX;
         return Ok(Page { targets, to: to.to_be_bytes().to_vec(), ends });
     }
-    let part = list::of_cluster(router, query(batch, batch.cursor.clone(), PAGE_TARGETS_MAX)).await?;
+    let part = list::of_cluster(context, query(batch, batch.cursor.clone(), PAGE_TARGETS_MAX)).await?;
     let ends = part.read_to.is_none();
     let to = part.read_to.unwrap_or_else(|| batch.cursor.clone());
     let targets = part.rows.iter().filter_map(|row| Row::decode(&row.row).ok()).map(|row| {
@@ -212,10 +212,10 @@ async fn page_of(router: &Router, batch: &Batch) -> Result<Page, Reject> {
 }
 
 /// Does it again as long as the target cannot be reached. A target that is gone needs nothing.
-async fn patiently(router: &Router, work: &Work) -> Result<(), Reject> {
+async fn patiently(context: &NodeContext, work: &Work) -> Result<(), Reject> {
     let mut pause = TRY_PAUSE_MIN;
     for _ in 1..TRIES_MAX {
-        match once(router, work).await {
+        match once(context, work).await {
             Ok(()) | Err(Reject::NotFound(_)) => return Ok(()),
             Err(Reject::Unavailable(_) | Reject::Overloaded(_) | Reject::BusyWorkflow(_)) => {}
             Err(reject) => return Err(reject),
@@ -223,24 +223,24 @@ async fn patiently(router: &Router, work: &Work) -> Result<(), Reject> {
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(TRY_PAUSE_MAX);
     }
-    once(router, work).await
+    once(context, work).await
 }
 
-async fn once(router: &Router, work: &Work) -> Result<(), Reject> {
+async fn once(context: &NodeContext, work: &Work) -> Result<(), Reject> {
     let workflow = &work.target.workflow;
     let operation = async {
-        let shard = router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
-        messages::send(router, shard, NodeMessage::Work(Box::new(work.clone()))).await.map(|_| ())
+        let shard = context.router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
+        messages::send(context, shard, NodeMessage::Work(Box::new(work.clone()))).await.map(|_| ())
     };
     tokio::time::timeout(OPERATION_TIMEOUT, operation).await.unwrap_or_else(|_| Err(unavailable()))
 }
 
 /// Operates on a workflow whose shard this node leads.
-pub async fn here(router: &Router, work: &Work) -> Result<(), Reject> {
+pub async fn here(context: &NodeContext, work: &Work) -> Result<(), Reject> {
     let Some(request) = work.ask() else {
         return Err(Reject::InvalidArgument("the operation is not one on workflows".into()));
     };
-    match router.call((work.target.workflow.clone(), request)).await? {
+    match context.call((work.target.workflow.clone(), request)).await? {
         Reply::Refused(reject) => Err(reject),
         _ => Ok(()),
     }
@@ -251,19 +251,19 @@ fn unavailable() -> Reject {
 }
 
 /// Empties namespaces that were deleted, and forgets them, while this node leads shard 0.
-pub async fn empty_deleted_namespaces(router: Router) {
-    let Ok(group) = router.groups().get(SHARD) else { return };
+pub async fn empty_deleted_namespaces(context: NodeContext) {
+    let Ok(group) = context.groups.get(SHARD) else { return };
     let mut leadership = group.leadership();
-    let mut view = router.cluster().clone();
+    let mut view = context.cluster.clone();
     loop {
         let leads = leadership.borrow_and_update().is_me;
-        let now = router.clock().time();
+        let now = context.clock.time();
         let due: Vec<String> = if leads { deleted(&view.borrow_and_update(), now) } else { Vec::new() };
         for namespace_id in due {
-            match empty(&router, &namespace_id).await {
+            match empty(&context, &namespace_id).await {
                 Ok(true) => {
                     let purge = Request::PurgeNamespace { id: namespace_id.clone() };
-                    if let Err(reject) = cluster::decide_here(&router, purge).await {
+                    if let Err(reject) = cluster::decide_here(&context, purge).await {
                         tracing::debug!(%namespace_id, ?reject, "a deleted namespace could not be forgotten yet");
                     }
                 }
@@ -286,40 +286,40 @@ fn deleted(cluster: &Cluster, now: Time) -> Vec<String> {
 }
 
 /// Deletes what a namespace has. Whether nothing is left.
-async fn empty(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
+async fn empty(context: &NodeContext, namespace_id: &str) -> Result<bool, Reject> {
     let every = |listed| {
         // Else workflows with a division would be left out, and stay for ever.
         let query = if listed == Listed::Workflows { ALL_DIVISIONS } else { "" };
         ListQuery { most: PAGE_TARGETS_MAX, ..ListQuery::new(listed, namespace_id, query) }
     };
-    let schedules = list::of_cluster(router, every(Listed::Schedules)).await?;
+    let schedules = list::of_cluster(context, every(Listed::Schedules)).await?;
     for row in schedules.rows.iter().filter_map(|row| Row::decode(&row.row).ok()) {
         let id = schedule::list::entry(&row).schedule_id;
-        delete(router, Leftover::Schedule(ScheduleKey::new(namespace_id, &id))).await?;
+        delete(context, Leftover::Schedule(ScheduleKey::new(namespace_id, &id))).await?;
     }
-    let activities = list::of_cluster(router, every(Listed::Activities)).await?;
+    let activities = list::of_cluster(context, every(Listed::Activities)).await?;
     for row in activities.rows.iter().filter_map(|row| Row::decode(&row.row).ok()) {
         let entry = standalone::list::activity_entry(&row);
         let key = StandaloneKey::new(standalone::Kind::Activity, namespace_id, &entry.activity_id);
-        delete(router, Leftover::Standalone { key, run_id: entry.run_id }).await?;
+        delete(context, Leftover::Standalone { key, run_id: entry.run_id }).await?;
     }
-    let operations = list::of_cluster(router, every(Listed::Operations)).await?;
+    let operations = list::of_cluster(context, every(Listed::Operations)).await?;
     for row in operations.rows.iter().filter_map(|row| Row::decode(&row.row).ok()) {
         let entry = standalone::list::operation_entry(&row);
         let key = StandaloneKey::new(standalone::Kind::Operation, namespace_id, &entry.operation_id);
-        delete(router, Leftover::Standalone { key, run_id: entry.run_id }).await?;
+        delete(context, Leftover::Standalone { key, run_id: entry.run_id }).await?;
     }
-    let workflows = list::of_cluster(router, every(Listed::Workflows)).await?;
+    let workflows = list::of_cluster(context, every(Listed::Workflows)).await?;
     // A list that was cut short by time may have more, even if it has found nothing yet.
     let is_empty = [&schedules, &activities, &operations, &workflows]
         .iter()
         .all(|part| part.rows.is_empty() && part.read_to.is_none());
-    delete_runs(router, namespace_id, &workflows).await?;
+    delete_runs(context, namespace_id, &workflows).await?;
     Ok(is_empty)
 }
 
 /// Deletes the runs of a page of a list.
-pub async fn delete_runs(router: &Router, namespace_id: &str, workflows: &Part) -> Result<(), Reject> {
+pub async fn delete_runs(context: &NodeContext, namespace_id: &str, workflows: &Part) -> Result<(), Reject> {
     let rows = workflows.rows.iter().filter_map(|row| Row::decode(&row.row).ok());
     let targets: Vec<RunKey> = rows
         .map(|row| {
@@ -328,7 +328,7 @@ pub async fn delete_runs(router: &Router, namespace_id: &str, workflows: &Part) 
         })
         .collect();
     let deletions =
-        targets.into_iter().map(|target| async move { patiently(router, &Work::deletion(target)).await });
+        targets.into_iter().map(|target| async move { patiently(context, &Work::deletion(target)).await });
     let mut outcomes = stream::iter(deletions).buffer_unordered(CONCURRENT_TARGETS_MAX);
     while let Some(outcome) = outcomes.next().await {
         outcome?;
@@ -348,25 +348,25 @@ pub enum Leftover {
 }
 
 impl Leftover {
-    fn shard(&self, router: &Router) -> u16 {
+    fn shard(&self, context: &NodeContext) -> u16 {
         match self {
-            Leftover::Schedule(key) => router.shard_of(key.namespace_id(), key.schedule_id()),
-            Leftover::Standalone { key, .. } => router.shard_of(key.namespace_id(), key.id()),
+            Leftover::Schedule(key) => context.router.shard_of(key.namespace_id(), key.schedule_id()),
+            Leftover::Standalone { key, .. } => context.router.shard_of(key.namespace_id(), key.id()),
         }
     }
 }
 
-async fn delete(router: &Router, leftover: Leftover) -> Result<(), Reject> {
+async fn delete(context: &NodeContext, leftover: Leftover) -> Result<(), Reject> {
     let deletion = async {
-        let shard = leftover.shard(router);
-        messages::send(router, shard, NodeMessage::Delete(leftover.clone())).await.map(|_| ())
+        let shard = leftover.shard(context);
+        messages::send(context, shard, NodeMessage::Delete(leftover.clone())).await.map(|_| ())
     };
     tokio::time::timeout(OPERATION_TIMEOUT, deletion).await.unwrap_or_else(|_| Err(unavailable()))
 }
 
 /// Deletes what lives in a shard that this node leads.
-pub async fn delete_here(router: &Router, leftover: Leftover) -> Result<(), Reject> {
-    let shard = router.shard(leftover.shard(router)).ok_or_else(unavailable)?;
+pub async fn delete_here(context: &NodeContext, leftover: Leftover) -> Result<(), Reject> {
+    let shard = context.shard(leftover.shard(context)).ok_or_else(unavailable)?;
     let deleted = match leftover {
         Leftover::Schedule(key) => shard.call((key, ScheduleRequest::Delete)).await,
         Leftover::Standalone { key, run_id } => shard.call((key, StandaloneRequest::Delete { run_id })).await,

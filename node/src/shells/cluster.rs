@@ -23,8 +23,9 @@ use crate::{
     base::{audit, bounds::ENTRY_BYTES_MAX},
     shells::{
         barrier,
+        context::NodeContext,
         messages::{self, NodeMessage, NodeReply, misfit},
-        router::{Place, Router},
+        router::Place,
     },
 };
 
@@ -42,24 +43,24 @@ const FOUND_PAUSE: Duration = Duration::from_millis(50);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 
 /// Decides a change, here or at the leader of shard 0.
-pub async fn decide(router: &Router, request: Request) -> Result<Reply, Reject> {
-    let is_here = matches!(router.place(CLUSTER_SHARD), Place::Here { .. });
+pub async fn decide(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
+    let is_here = matches!(context.router.place(CLUSTER_SHARD), Place::Here { .. });
     let NodeReply::Cluster(reply) =
-        messages::send(router, CLUSTER_SHARD, NodeMessage::Cluster(request, audit::attempt())).await?
+        messages::send(context, CLUSTER_SHARD, NodeMessage::Cluster(request, audit::attempt())).await?
     else {
         return Err(misfit());
     };
     if !is_here {
         // The caller may look at once, here.
-        refresh(router).await?;
+        refresh(context).await?;
     }
     Ok(reply)
 }
 
 /// Decides a change on the leader.
-pub async fn decide_here(router: &Router, request: Request) -> Result<Reply, Reject> {
+pub async fn decide_here(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
     // Whoever asked may go away. What was proposed is waited for all the same, before the next is decided.
-    let decided = tokio::spawn(decide_in_turn(router.clone(), request, audit::attempt()));
+    let decided = tokio::spawn(decide_in_turn(context.clone(), request, audit::attempt()));
     match tokio::time::timeout(DECIDE_TIMEOUT, decided).await {
         Ok(Ok(decided)) => decided,
         Ok(Err(error)) => Err(Reject::Internal(error.to_string())),
@@ -68,13 +69,13 @@ pub async fn decide_here(router: &Router, request: Request) -> Result<Reply, Rej
 }
 
 async fn decide_in_turn(
-    router: Router,
+    context: NodeContext,
     request: Request,
     attempt: Option<Box<Attempt>>,
 ) -> Result<Reply, Reject> {
-    let my_turn = tokio::time::timeout(DECIDE_TIMEOUT, router.cluster_changes().lock());
+    let my_turn = tokio::time::timeout(DECIDE_TIMEOUT, context.cluster_changes.lock());
     let _one_at_a_time = my_turn.await.map_err(|_| unavailable())?;
-    let group = router.groups().get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
+    let group = context.groups.get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
     let known = *group.leadership().borrow();
     if !known.is_me {
         return Err(unavailable());
@@ -82,8 +83,8 @@ async fn decide_in_turn(
     // What was decided under an earlier leader is applied before this one decides on it.
     group.read_index().await.map_err(|_| unavailable())?;
     let limits = Limits::default();
-    let stamp = Stamp::new(router.clock().time(), router.clock().seed(), &limits);
-    let view = router.cluster().borrow().clone();
+    let stamp = Stamp::new(context.clock.time(), context.clock.seed(), &limits);
+    let view = context.cluster.borrow().clone();
     let decided = cluster::decide(&view, &request, &stamp);
     let has_changed = decided.as_ref().is_ok_and(|(facts, _)| !facts.is_empty());
     let mut act = attempt.map(|attempt| {
@@ -93,7 +94,7 @@ async fn decide_in_turn(
             .decided(has_changed, decided.as_ref().err())
             .shortened()
     });
-    act.take_if(|_| !has_changed).into_iter().for_each(|act| router.unrecorded().add(act));
+    act.take_if(|_| !has_changed).into_iter().for_each(|act| context.unrecorded.add(act));
     let (facts, reply) = decided?;
     if has_changed {
         let mut bytes = cluster::encode_facts(&facts);
@@ -110,9 +111,9 @@ async fn decide_in_turn(
 }
 
 /// Brings this node's view up to everything that was acknowledged before.
-pub async fn refresh(router: &Router) -> Result<(), Reject> {
-    let index = barrier::committed(router, CLUSTER_SHARD).await?;
-    let group = router.groups().get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
+pub async fn refresh(context: &NodeContext) -> Result<(), Reject> {
+    let index = barrier::committed(context, CLUSTER_SHARD).await?;
+    let group = context.groups.get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
     let caught_up = async {
         while group.status().applied_index < index {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -122,21 +123,24 @@ pub async fn refresh(router: &Router) -> Result<(), Reject> {
 }
 
 /// Catches up after a start, also if no worker asks this node for a task: its semaphores wait for that.
-pub async fn learn_limits(router: Router) {
-    let Ok(group) = router.groups().get(u64::from(CLUSTER_SHARD)) else { return };
+pub async fn learn_limits(context: NodeContext) {
+    let Ok(group) = context.groups.get(u64::from(CLUSTER_SHARD)) else { return };
     let leadership = group.leadership();
-    while leadership.has_changed().is_ok() && router.know_limits().await.is_err() {
+    while leadership.has_changed().is_ok() && context.know_limits().await.is_err() {
         tokio::time::sleep(CATCH_UP_PAUSE).await;
     }
 }
 
 /// All API keys, after a change if there is one.
-pub async fn api_keys(router: &Router, change: Option<Request>) -> Result<Vec<cluster::ApiKey>, Reject> {
+pub async fn api_keys(
+    context: &NodeContext,
+    change: Option<Request>,
+) -> Result<Vec<cluster::ApiKey>, Reject> {
     match change {
-        Some(change) => drop(decide(router, change).await?),
-        None => refresh(router).await?,
+        Some(change) => drop(decide(context, change).await?),
+        None => refresh(context).await?,
     }
-    Ok(router.cluster().borrow().api_keys.values().map(|key| (**key).clone()).collect())
+    Ok(context.cluster.borrow().api_keys.values().map(|key| (**key).clone()).collect())
 }
 
 /// What there is in a new cluster before anybody has asked for anything.
@@ -185,14 +189,14 @@ impl Founding {
 }
 
 /// Makes what a new cluster begins with, as soon as this node leads shard 0.
-pub async fn found(router: Router, founding: Founding) {
-    let Ok(group) = router.groups().get(u64::from(CLUSTER_SHARD)) else { return };
+pub async fn found(context: NodeContext, founding: Founding) {
+    let Ok(group) = context.groups.get(u64::from(CLUSTER_SHARD)) else { return };
     let mut leadership = group.leadership();
     loop {
         let leads = leadership.borrow_and_update().is_me;
-        let missing = founding.next(&router.cluster().borrow()).filter(|_| leads);
+        let missing = founding.next(&context.cluster.borrow()).filter(|_| leads);
         if let Some(request) = missing {
-            match decide_here(&router, request).await {
+            match decide_here(&context, request).await {
                 Ok(_) | Err(Reject::NamespaceAlreadyExists(_)) => {}
                 Err(Reject::Unavailable(why)) => {
                     tracing::debug!(why, "a new cluster lacks something to begin with");

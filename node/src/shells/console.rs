@@ -18,9 +18,9 @@ use crate::{
     host::{Node, admin},
     shells::{
         backup::{BackupStatus, schedule},
+        context::NodeContext,
         members::{self, MemberRequest},
         messages::{self, NodeMessage, NodeReply},
-        router::Router,
     },
 };
 
@@ -39,42 +39,42 @@ pub struct NodeOverview {
 }
 
 impl NodeOverview {
-    pub fn here(router: &Router) -> NodeOverview {
+    pub fn here(context: &NodeContext) -> NodeOverview {
         NodeOverview {
-            backup: router.backups().status().clone(),
-            without_workers: router.work_metrics().without_workers().clone(),
-            clock_ahead_ms: (router.clock().machine_time().0 - router.clock().time().0) / 1_000_000,
+            backup: context.backups.status().clone(),
+            without_workers: context.work_metrics.without_workers().clone(),
+            clock_ahead_ms: (context.clock.machine_time().0 - context.clock.time().0) / 1_000_000,
         }
     }
 }
 
-pub fn routes(router: Router, node: Node, frontend: &Frontend) -> axum::Router {
+pub fn routes(context: NodeContext, node: Node, frontend: &Frontend) -> axum::Router {
     let page = ([(header::X_FRAME_OPTIONS, "DENY")], Html(include_str!("console.html")));
     let api = axum::Router::new()
         .route("/everlog/cluster", get(cluster))
         .route("/everlog/{action}/{node}", post(act));
-    frontend.for_operators(api.with_state((router, node))).route("/everlog", get(page))
+    frontend.for_operators(api.with_state((context, node))).route("/everlog", get(page))
 }
 
-async fn cluster(State((router, node)): State<(Router, Node)>) -> impl IntoResponse {
-    let cluster = router.cluster().borrow().clone();
+async fn cluster(State((context, node)): State<(NodeContext, Node)>) -> impl IntoResponse {
+    let cluster = context.cluster.borrow().clone();
     let nodes =
-        futures::future::join_all(cluster.active_members().map(|it| member(&router, &node, it))).await;
+        futures::future::join_all(cluster.active_members().map(|it| member(&context, &node, it))).await;
     let shown = json!({
-        "id": node.identity.cluster_id(), "me": router.me(), "now": router.clock().time().proto().seconds,
+        "id": node.identity.cluster_id(), "me": context.me, "now": context.clock.time().proto().seconds,
         "feature_level": cluster.feature_level, "placement": cluster.placement, "nodes": nodes,
     });
     ([(header::CONTENT_TYPE, "application/json")], shown.to_string())
 }
 
-async fn member(router: &Router, node: &Node, Member { info, state, .. }: &Member) -> Value {
-    let status = match info.id == router.me() {
+async fn member(context: &NodeContext, node: &Node, Member { info, state, .. }: &Member) -> Value {
+    let status = match info.id == context.me {
         true => {
             node.admin.status(tonic::Request::new(StatusRequest {})).await.map(tonic::Response::into_inner)
         }
-        false => router.peers().status(info.id).await,
+        false => context.peers.status(info.id).await,
     };
-    let overview = match messages::send_to_within(router, info.id, NodeMessage::Overview, NODE_TIMEOUT).await
+    let overview = match messages::send_to_within(context, info.id, NodeMessage::Overview, NODE_TIMEOUT).await
     {
         Ok(NodeReply::Overview(overview)) => Some(overview),
         _ => None,
@@ -84,7 +84,7 @@ async fn member(router: &Router, node: &Node, Member { info, state, .. }: &Membe
 }
 
 async fn act(
-    State((router, node)): State<(Router, Node)>,
+    State((context, node)): State<(NodeContext, Node)>,
     Path((action, member)): Path<(String, u64)>,
     headers: HeaderMap,
 ) -> Result<(), (StatusCode, String)> {
@@ -97,11 +97,11 @@ async fn act(
         "remove" => MemberRequest::Remove(member),
         "backup" => {
             let made =
-                schedule::make_now(router, node.config.backup.clone(), node.config.encryption.clone()).await;
+                schedule::make_now(context, node.config.backup.clone(), node.config.encryption.clone()).await;
             return made.map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")));
         }
         _ => return Err((StatusCode::NOT_FOUND, "there is no such action".to_owned())),
     };
-    let answer = members::answer(&router, request).await;
+    let answer = members::answer(&context, request).await;
     answer.map(drop).map_err(|reject| (StatusCode::CONFLICT, of_reject(reject).message().to_owned()))
 }

@@ -37,9 +37,9 @@ use crate::{
     api::backend::QueueSeen,
     shells::{
         cluster::{self, CLUSTER_SHARD},
+        context::NodeContext,
         list::{self, ListQuery, Listed},
         messages::{self, NodeMessage, NodeReply, WireQueue, misfit},
-        router::Router,
     },
 };
 
@@ -117,13 +117,13 @@ pub fn polled_queue(name: &str, kind: QueueKind) -> PolledQueue {
 
 /// Makes sure that the deployment knows of a worker's version and queue. That costs nothing if it does.
 pub async fn register(
-    router: &Router,
+    context: &NodeContext,
     namespace_id: &str,
     version: &WorkerVersion,
     queue: PolledQueue,
 ) -> Result<(), Reject> {
     let others = {
-        let directory = router.deployments().read();
+        let directory = context.deployments.read();
         if directory.has_queue(namespace_id, version, &queue) {
             return Ok(());
         }
@@ -131,13 +131,13 @@ pub async fn register(
     };
     let key = DeploymentKey::new(namespace_id, &version.deployment);
     let request = DeploymentRequest::Polled { build_id: version.build_id.clone(), queue, others };
-    tell(router, key, request).await
+    tell(context, key, request).await
 }
 
 /// Tells a deployment something, wherever it lives.
-async fn tell(router: &Router, key: DeploymentKey, request: DeploymentRequest) -> Result<(), Reject> {
+async fn tell(context: &NodeContext, key: DeploymentKey, request: DeploymentRequest) -> Result<(), Reject> {
     messages::send(
-        router,
+        context,
         CLUSTER_SHARD,
         NodeMessage::Deployment { key, request, attempt: crate::base::audit::attempt() },
     )
@@ -146,20 +146,20 @@ async fn tell(router: &Router, key: DeploymentKey, request: DeploymentRequest) -
 }
 
 pub async fn tell_here(
-    router: &Router,
+    context: &NodeContext,
     key: DeploymentKey,
     request: DeploymentRequest,
 ) -> Result<(), Reject> {
-    router.call((key, request)).await.map(|_| ())
+    context.call((key, request)).await.map(|_| ())
 }
 
 /// Resolves when all nodes that answer follow the routing that this node knows, so that whoever has changed it finds
 /// every later task where it belongs. Any node may be the home of the deployment's queues.
-pub async fn in_force(router: &Router, key: &DeploymentKey) {
-    let revision = router.deployments().revision(key);
-    let others = router.peers().known().into_iter().map(|(node, _)| async move {
+pub async fn in_force(context: &NodeContext, key: &DeploymentKey) {
+    let revision = context.deployments.revision(key);
+    let others = context.peers.known().into_iter().map(|(node, _)| async move {
         let message = NodeMessage::Follow { key: key.clone(), revision };
-        if let Err(reject) = messages::send_to_within(router, node, message, IN_FORCE_TIMEOUT).await {
+        if let Err(reject) = messages::send_to_within(context, node, message, IN_FORCE_TIMEOUT).await {
             tracing::warn!(
                 node,
                 deployment = key.name(),
@@ -172,15 +172,15 @@ pub async fn in_force(router: &Router, key: &DeploymentKey) {
 }
 
 /// Resolves when this node follows the routing, too.
-pub async fn follow_here(router: &Router, key: &DeploymentKey, revision: i64) -> Result<(), Reject> {
-    let follows = router.deployments().follows(key, revision);
+pub async fn follow_here(context: &NodeContext, key: &DeploymentKey, revision: i64) -> Result<(), Reject> {
+    let follows = context.deployments.follows(key, revision);
     tokio::time::timeout(IN_FORCE_TIMEOUT, follows)
         .await
         .map_err(|_| Reject::Unavailable("this node has not applied the deployment's change yet".into()))
 }
 
 pub async fn seen(
-    router: &Router,
+    context: &NodeContext,
     namespace_id: &str,
     version: &WorkerVersion,
     queue: &PolledQueue,
@@ -190,16 +190,16 @@ pub async fn seen(
         false => QueueKind::Workflow,
     };
     let key = QueueKey::unversioned(namespace_id, &queue.name, kind);
-    let home = router.queue_home(&key).ok_or_else(no_leader)?;
+    let home = context.router.queue_home(&key).ok_or_else(no_leader)?;
     let asked = NodeMessage::QueueSeen { queue: WireQueue::new(&key), version: version.clone() };
-    match messages::send_to(router, home, asked).await? {
+    match messages::send_to(context, home, asked).await? {
         NodeReply::QueueSeen(seen) => Ok(seen),
         _ => Err(misfit()),
     }
 }
 
-pub async fn seen_here(router: &Router, key: QueueKey, version: &WorkerVersion) -> QueueSeen {
-    let Some(queues) = router.queues() else { return QueueSeen::default() };
+pub async fn seen_here(context: &NodeContext, key: QueueKey, version: &WorkerVersion) -> QueueSeen {
+    let Some(queues) = context.queues() else { return QueueSeen::default() };
     let key = key.of_version(Some(version.clone()));
     let described = queues.describe(key, false).await.unwrap_or_default();
     let mut stats_by_priority = described.stats_by_priority;
@@ -219,13 +219,13 @@ pub async fn seen_here(router: &Router, key: QueueKey, version: &WorkerVersion) 
 /// Where tasks of a queue go that are free to go anywhere, as a description of the queue tells.
 #[allow(deprecated, reason = "older clients read the texts")]
 pub fn versioning_info(
-    router: &Router,
+    context: &NodeContext,
     namespace_id: &str,
     name: &str,
     kind: QueueKind,
 ) -> TaskQueueVersioningInfo {
     let queue = polled_queue(name, kind);
-    let directory = router.deployments().read();
+    let directory = context.deployments.read();
     let current = directory.current(namespace_id, &queue).version;
     let of_current = current.as_ref().and_then(|version| {
         directory.get(&DeploymentKey::new(namespace_id, &version.deployment))?.head.routing.current_changed
@@ -251,9 +251,9 @@ pub fn versioning_info(
 }
 
 /// The deployments of a namespace, everything that was acknowledged before included: those that changed last first.
-pub async fn list(router: &Router, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, Reject> {
-    cluster::refresh(router).await?;
-    let directory = router.deployments().read();
+pub async fn list(context: &NodeContext, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, Reject> {
+    cluster::refresh(context).await?;
+    let directory = context.deployments.read();
     let mut states: Vec<_> =
         directory.all().filter(|state| state.key.namespace_id() == namespace_id).cloned().collect();
     states.sort_by(|one, other| {
@@ -265,15 +265,15 @@ pub async fn list(router: &Router, namespace_id: &str) -> Result<Vec<Arc<Deploym
 
 /// Looks after versions that drain, while this node leads their shard: they have drained when
 /// no workflow that runs is pinned to them.
-pub async fn watch_drainage(router: Router, times: DrainageTimes) {
+pub async fn watch_drainage(context: NodeContext, times: DrainageTimes) {
     loop {
         tokio::time::sleep(DRAINAGE_LOOKED_EVERY).await;
-        for (key, build_id) in due(&router, times) {
+        for (key, build_id) in due(&context, times) {
             let version = WorkerVersion::new(key.name(), &build_id);
-            match count_pinned(&router, key.namespace_id(), &version).await {
+            match count_pinned(&context, key.namespace_id(), &version).await {
                 Ok(open) => {
                     let request = DeploymentRequest::Counted { build_id, are_open: open };
-                    if let Err(reject) = tell(&router, key, request).await {
+                    if let Err(reject) = tell(&context, key, request).await {
                         tracing::debug!(?reject, "a count of pinned workflows was not heard");
                     }
                 }
@@ -284,12 +284,12 @@ pub async fn watch_drainage(router: Router, times: DrainageTimes) {
     }
 }
 
-fn due(router: &Router, times: DrainageTimes) -> Vec<(DeploymentKey, String)> {
-    let now = router.clock().time();
+fn due(context: &NodeContext, times: DrainageTimes) -> Vec<(DeploymentKey, String)> {
+    let now = context.clock.time();
     let draining = VersionDrainageStatus::Draining as i32;
-    let directory = router.deployments().read();
+    let directory = context.deployments.read();
     let mut due = Vec::new();
-    for state in directory.all().filter(|_| router.leads(CLUSTER_SHARD)) {
+    for state in directory.all().filter(|_| context.router.leads(CLUSTER_SHARD)) {
         for (build_id, version) in &state.versions {
             let drainage = version.drainage.as_ref().filter(|drainage| drainage.status == draining);
             if drainage.is_some_and(|drainage| times.is_due(drainage.changed, drainage.checked, now)) {
@@ -301,14 +301,18 @@ fn due(router: &Router, times: DrainageTimes) -> Vec<(DeploymentKey, String)> {
 }
 
 /// Whether any workflow that runs is pinned to a version.
-async fn count_pinned(router: &Router, namespace_id: &str, version: &WorkerVersion) -> Result<bool, Reject> {
+async fn count_pinned(
+    context: &NodeContext,
+    namespace_id: &str,
+    version: &WorkerVersion,
+) -> Result<bool, Reject> {
     let name = version.colon().replace('\'', "''");
     let query = format!(
         "TemporalWorkerDeploymentVersion = '{name}' AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
          ExecutionStatus = 'Running'"
     );
     let query = ListQuery::new(Listed::Workflows, namespace_id, &query);
-    Ok(list::count_of_cluster(router, query).await?.total > 0)
+    Ok(list::count_of_cluster(context, query).await?.total > 0)
 }
 
 fn no_leader() -> Reject {

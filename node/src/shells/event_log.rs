@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::shells::{
     audit, barrier, cluster,
+    context::NodeContext,
     list::{Counted, patiently},
     messages::{self, NodeMessage, NodeReply, misfit},
-    router::Router,
 };
 
 const EXPIRE_EVERY: Duration = Duration::from_secs(30);
@@ -55,14 +55,14 @@ impl InUse {
 }
 
 /// Sets the retention in all shards. After an error some may have it.
-pub async fn retain(router: &Router, namespace_id: &str, retention: Duration) -> Result<(), Reject> {
-    audit::note(router, "UpdateEventLog", format!("retention {retention:?}")).await;
+pub async fn retain(context: &NodeContext, namespace_id: &str, retention: Duration) -> Result<(), Reject> {
+    audit::note(context, "UpdateEventLog", format!("retention {retention:?}")).await;
     let request = EventLogRequest::Retain { namespace_id: namespace_id.to_owned(), retention };
-    of_all_shards(router, &request).await.map(drop)
+    of_all_shards(context, &request).await.map(drop)
 }
 
-pub async fn read(router: &Router, query: &Query) -> Result<Page, Reject> {
-    let replies = of_all_shards(router, &EventLogRequest::Read(query.clone())).await?;
+pub async fn read(context: &NodeContext, query: &Query) -> Result<Page, Reject> {
+    let replies = of_all_shards(context, &EventLogRequest::Read(query.clone())).await?;
     let parts = replies.into_iter().map(|reply| match reply {
         NodeReply::Events(part) => Ok(part),
         _ => Err(misfit()),
@@ -70,48 +70,53 @@ pub async fn read(router: &Router, query: &Query) -> Result<Page, Reject> {
     Ok(query.merge(parts.collect::<Result<_, _>>()?))
 }
 
-async fn of_all_shards(router: &Router, request: &EventLogRequest) -> Result<Vec<NodeReply>, Reject> {
+async fn of_all_shards(context: &NodeContext, request: &EventLogRequest) -> Result<Vec<NodeReply>, Reject> {
     let ask =
-        |shard| messages::send(router, shard, NodeMessage::EventLog { shard, request: request.clone() });
-    try_join_all(router.shards().map(|shard| patiently(move || ask(shard)))).await
+        |shard| messages::send(context, shard, NodeMessage::EventLog { shard, request: request.clone() });
+    try_join_all(context.router.shards().map(|shard| patiently(move || ask(shard)))).await
 }
 
 /// Answers as the leader of a shard.
-pub async fn answer(router: &Router, shard: u16, request: EventLogRequest) -> Result<NodeReply, Reject> {
+pub async fn answer(
+    context: &NodeContext,
+    shard: u16,
+    request: EventLogRequest,
+) -> Result<NodeReply, Reject> {
     let query = match request {
         EventLogRequest::Read(query) => query,
         EventLogRequest::Retain { namespace_id, retention } => {
-            router.propose(shard, Order::Retain { namespace_id, retention }.encode()).await?;
+            context.propose(shard, Order::Retain { namespace_id, retention }.encode()).await?;
             return Ok(NodeReply::Done);
         }
     };
-    barrier::committed_here(router, shard).await?;
-    let cluster = router.cluster().borrow().clone();
+    barrier::committed_here(context, shard).await?;
+    let cluster = context.cluster.borrow().clone();
     let attributes = cluster.namespace_by_id(&query.namespace_id).map(|it| it.custom_attributes());
     let filter = Filter::parse(&query.filter, &attributes.unwrap_or_default())?;
-    let (blocks, shards): (Vec<_>, _) = (router.register().blocks(shard).collect(), router.shards().len());
-    let part = in_tables(router, move |tables| query.read(tables, &blocks, shards, &filter)).await;
-    if router.group(shard)?.is_observer() {
+    let (blocks, shards): (Vec<_>, _) =
+        (context.register.blocks(shard).collect(), context.router.shards().len());
+    let part = in_tables(context, move |tables| query.read(tables, &blocks, shards, &filter)).await;
+    if context.group(shard)?.is_observer() {
         return Err(Reject::Unavailable("the shard has left this node, please retry".into()));
     }
     Ok(NodeReply::Events(part??))
 }
 
 async fn in_tables<T: Send + 'static>(
-    router: &Router,
+    context: &NodeContext,
     read: impl FnOnce(&Counted<'_>) -> T + Send + 'static,
 ) -> Result<T, Reject> {
-    let tables = router.tables().clone();
+    let tables = context.tables.clone();
     tokio::task::spawn_blocking(move || read(&Counted::new(&tables))).await.map_err(internal)
 }
 
 /// Removes old events of the shards that this node leads, for ever.
-pub async fn expire(router: Router) {
+pub async fn expire(context: NodeContext) {
     loop {
         tokio::time::sleep(EXPIRE_EVERY).await;
-        for shard in router.shards() {
-            for block in router.register().blocks(shard) {
-                if let Err(reject) = expire_in(&router, shard, block).await {
+        for shard in context.router.shards() {
+            for block in context.register.blocks(shard) {
+                if let Err(reject) = expire_in(&context, shard, block).await {
                     tracing::warn!(shard, ?reject, "old events stay for now");
                 }
             }
@@ -119,32 +124,31 @@ pub async fn expire(router: Router) {
     }
 }
 
-async fn expire_in(router: &Router, shard: u16, block: u16) -> Result<(), Reject> {
+async fn expire_in(context: &NodeContext, shard: u16, block: u16) -> Result<(), Reject> {
     let mut goes_on = true;
-    while std::mem::take(&mut goes_on) && router.leads(shard) && router.clock().is_certain() {
-        for head in in_tables(router, move |tables| heads(tables, block)).await?.map_err(internal)? {
-            let now = router.clock().time();
-            let order = if head.is_on() && is_deleted(router, &head.namespace_id).await? {
+    while std::mem::take(&mut goes_on) && context.router.leads(shard) && context.clock.is_certain() {
+        for head in in_tables(context, move |tables| heads(tables, block)).await?.map_err(internal)? {
+            let now = context.clock.time();
+            let order = if head.is_on() && is_deleted(context, &head.namespace_id).await? {
                 Some(Order::Retain { namespace_id: head.namespace_id, retention: Duration::ZERO })
             } else {
-                in_tables(router, move |tables| head.expired(tables, block, now)).await?.map_err(internal)?
+                in_tables(context, move |tables| head.expired(tables, block, now)).await?.map_err(internal)?
             };
             if let Some(order) = order {
                 // Under load some rows always expire meanwhile, and the next block has to have its turn.
                 goes_on |= order.is_full();
-                router.propose(shard, order.encode()).await?;
+                context.propose(shard, order.encode()).await?;
             }
         }
     }
     Ok(())
 }
 
-async fn is_deleted(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
-    let is_there =
-        || router.cluster().borrow().namespace_by_id(namespace_id).is_ok_and(|it| !it.is_deleted());
+async fn is_deleted(context: &NodeContext, namespace_id: &str) -> Result<bool, Reject> {
+    let is_there = || context.cluster.borrow().namespace_by_id(namespace_id).is_ok_and(|it| !it.is_deleted());
     if !is_there() {
         // It may be new.
-        cluster::refresh(router).await?;
+        cluster::refresh(context).await?;
     }
     Ok(!is_there())
 }

@@ -29,13 +29,14 @@ use crate::{
         backup::{self, target::Target},
         batches,
         cluster::{self, Founding},
-        console, deployments, event_log,
+        console,
+        context::NodeContext,
+        deployments, event_log,
         machine::{ClusterView, StateMachine},
         members,
         messages::{self, NodeMessage, NodeReply},
         messenger::Messenger,
         metrics, queue, retention,
-        router::Router,
         shard::{self, Environment, NodeWorld},
         time_skipping::{self, TestClock},
         upgrade,
@@ -97,7 +98,7 @@ impl Application for Everlog {
             tracing::warn!("{warning}");
         }
         let dynamic = Arc::new(dynamic);
-        let router = Router::new(
+        let context = NodeContext::new(
             node.config.node_id,
             node.groups.clone(),
             node.peers.clone(),
@@ -107,10 +108,10 @@ impl Application for Everlog {
             node.metrics.clone(),
         );
         machine.report(&node.metrics);
-        let queues = queue::start(router.clone(), node.clock.clone());
+        let queues = queue::start(context.clone(), node.clock.clone());
         let limits =
-            limits_of(router.clone(), dynamic.clone(), node.clock.clone(), self.test_clock.is_some());
-        let messenger = Messenger::new(router.clone(), limits.clone(), dynamic.clone());
+            limits_of(context.clone(), dynamic.clone(), node.clock.clone(), self.test_clock.is_some());
+        let messenger = Messenger::new(context.clone(), limits.clone(), dynamic.clone());
         let world = NodeWorld { tables, limits };
         let slots = view.borrow().slots.clone();
         let mut shards = Vec::new();
@@ -123,12 +124,12 @@ impl Application for Everlog {
                 world: world.clone(),
                 queues: queues.clone(),
                 messenger: messenger.clone(),
-                router: router.clone(),
+                context: context.clone(),
                 clock: node.clock.clone(),
                 metrics: node.metrics.clone(),
             }));
         }
-        router.install(shards.clone(), queues.clone());
+        context.install(shards.clone(), queues.clone());
         let mut tasks = Vec::new();
         for group in node.groups.iter() {
             let follow = follow_leaders(group.leadership(), shards.clone(), queues.clone());
@@ -141,7 +142,7 @@ impl Application for Everlog {
             );
             tasks.push((
                 "what makes backups",
-                tokio::spawn(backup::schedule::keep_making(router.clone(), config, target)),
+                tokio::spawn(backup::schedule::keep_making(context.clone(), config, target)),
             ));
         }
         let mut assets = node.config.ui.assets.clone();
@@ -154,30 +155,33 @@ impl Application for Everlog {
         tasks.extend([
             (
                 "what makes the first namespace",
-                tokio::spawn(cluster::found(router.clone(), self.founding.clone())),
+                tokio::spawn(cluster::found(context.clone(), self.founding.clone())),
             ),
             (
                 "what watches deployments drain",
-                tokio::spawn(deployments::watch_drainage(router.clone(), dynamic.drainage())),
+                tokio::spawn(deployments::watch_drainage(context.clone(), dynamic.drainage())),
             ),
-            ("what learns the limits", tokio::spawn(cluster::learn_limits(router.clone()))),
-            ("what follows the list of members", tokio::spawn(members::follow(router.clone(), node.clone()))),
+            ("what learns the limits", tokio::spawn(cluster::learn_limits(context.clone()))),
+            (
+                "what follows the list of members",
+                tokio::spawn(members::follow(context.clone(), node.clone())),
+            ),
             (
                 "what raises the feature level",
-                tokio::spawn(upgrade::raise_when_due(router.clone(), upgrade_after)),
+                tokio::spawn(upgrade::raise_when_due(context.clone(), upgrade_after)),
             ),
-            ("what counts open workflows", tokio::spawn(metrics::count_open(router.clone()))),
+            ("what counts open workflows", tokio::spawn(metrics::count_open(context.clone()))),
             (
                 "what follows the master keys",
                 tokio::spawn(crate::host::data_key::keep_wrapped(Config::clone(&node.config))),
             ),
-            ("what records refusals", tokio::spawn(audit::keep_recording(router.clone()))),
-            ("what removes old records", tokio::spawn(audit::expire(router.clone(), audit_retention))),
-            ("what removes old events", tokio::spawn(event_log::expire(router.clone()))),
-            ("what carries out batches", tokio::spawn(batches::carry_out(router.clone()))),
+            ("what records refusals", tokio::spawn(audit::keep_recording(context.clone()))),
+            ("what removes old records", tokio::spawn(audit::expire(context.clone(), audit_retention))),
+            ("what removes old events", tokio::spawn(event_log::expire(context.clone()))),
+            ("what carries out batches", tokio::spawn(batches::carry_out(context.clone()))),
             (
                 "what empties deleted namespaces",
-                tokio::spawn(batches::empty_deleted_namespaces(router.clone())),
+                tokio::spawn(batches::empty_deleted_namespaces(context.clone())),
             ),
         ]);
         let time = self.test_clock.as_ref().map(|clock| clock.time().clone());
@@ -185,12 +189,12 @@ impl Application for Everlog {
             let skip = time_skipping::skip(clock.clone(), node.groups.clone(), shards.clone());
             tasks.push(("what skips time", tokio::spawn(skip)));
         } else {
-            tasks.push(("what enforces retention", tokio::spawn(retention::enforce(router.clone()))));
+            tasks.push(("what enforces retention", tokio::spawn(retention::enforce(context.clone()))));
         }
         let (stop, stopping) = tokio::sync::watch::channel(false);
         let backend = Arc::new(NodeBackend {
             node: node.clone(),
-            router: router.clone(),
+            context: context.clone(),
             queues: queues.clone(),
             time,
             stopping,
@@ -198,15 +202,15 @@ impl Application for Everlog {
         });
         let authenticator = Authenticator::new(node.config.auth.as_ref())?;
         let frontend =
-            Frontend::new(backend, authenticator, dynamic.clone(), router.work_metrics().api.clone());
+            Frontend::new(backend, authenticator, dynamic.clone(), context.work_metrics.api.clone());
         messenger.install(frontend.system_endpoint());
         Ok(Services {
             api: frontend.routes()?,
             http: frontend.http(),
-            ui: frontend.ui(&assets)?.merge(console::routes(router.clone(), node.clone(), &frontend)),
-            flush: Box::pin(audit::flush(router.clone())),
+            ui: frontend.ui(&assets)?.merge(console::routes(context.clone(), node.clone(), &frontend)),
+            flush: Box::pin(audit::flush(context.clone())),
             handlers: Handlers {
-                internal: Arc::new(Answers { router, node: node.clone() }),
+                internal: Arc::new(Answers { context, node: node.clone() }),
                 forward: Arc::new(frontend.forwarded_routes()),
             },
             died: Box::pin(died(shards, queues.clone(), tasks)),
@@ -277,12 +281,17 @@ fn dynamic_config(config: &Config) -> anyhow::Result<(DynamicConfig, Vec<String>
 
 /// The limits in force: what was configured for the namespace or for all of them, with the namespace's own
 /// retention. While the time is in doubt, nothing is deleted because of it, nor ever where time is skipped.
-fn limits_of(router: Router, dynamic: Arc<DynamicConfig>, clock: Clock, skips_time: bool) -> shard::LimitsOf {
+fn limits_of(
+    context: NodeContext,
+    dynamic: Arc<DynamicConfig>,
+    clock: Clock,
+    skips_time: bool,
+) -> shard::LimitsOf {
     let concurrency = Mutex::new(QueueConcurrency::default());
     Arc::new(move |namespace_id| {
         // First: the view is then at least as new.
-        let knows_limits = router.knows_limits();
-        let cluster = router.cluster().borrow().clone();
+        let knows_limits = context.knows_limits();
+        let cluster = context.cluster.borrow().clone();
         let mut limits = match cluster.namespace_by_id(namespace_id) {
             Ok(namespace) => dynamic.limits(&crate::shells::backend::shown(namespace)),
             Err(_) => Arc::default(),
@@ -348,13 +357,13 @@ async fn follow_leaders(
 
 struct Answers {
     node: Node,
-    router: Router,
+    context: NodeContext,
 }
 
 #[tonic::async_trait]
 impl InternalHandler for Answers {
     async fn backup(&self, base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        backup::stream(&self.router, base, self.node.config.encryption.clone()).await
+        backup::stream(&self.context, base, self.node.config.encryption.clone()).await
     }
 
     async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
@@ -363,7 +372,7 @@ impl InternalHandler for Answers {
         if matches!(request, NodeMessage::Import(_)) && self.node.disk_space.is_short() {
             return Err(crate::api::status::no_room());
         }
-        let reply: NodeReply = messages::answer(&self.router, request).await;
+        let reply: NodeReply = messages::answer(&self.context, request).await;
         Ok(reply.encode())
     }
 }

@@ -12,9 +12,10 @@ use everlog_raft_store::Tables;
 use crate::{
     api::backend::{HistoryRead, Order},
     shells::{
+        context::NodeContext,
         machine,
         messages::{self, NodeMessage, NodeReply},
-        router::{Place, Router},
+        router::Place,
     },
 };
 
@@ -23,20 +24,20 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 
 /// Rows of a run's history: each a `History` message with the events of one commit.
-pub async fn read(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
+pub async fn read(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
     if read.to < read.from {
         return Ok(Vec::new());
     }
     let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
     loop {
-        if let Ok(rows) = read_here(router, run, read) {
+        if let Ok(rows) = read_here(context, run, read) {
             return Ok(rows);
         }
         // A follower hears late what is committed, and an observer never.
         if let Place::There { node, .. } =
-            router.locate(&run.workflow.namespace_id, &run.workflow.workflow_id)
+            context.router.locate(&run.workflow.namespace_id, &run.workflow.workflow_id)
             && let Ok(NodeReply::History(rows)) =
-                messages::send_to(router, node, NodeMessage::History { run: run.clone(), read }).await
+                messages::send_to(context, node, NodeMessage::History { run: run.clone(), read }).await
         {
             return Ok(rows);
         }
@@ -48,8 +49,8 @@ pub async fn read(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Ve
 }
 
 /// The same from the tables of this node alone.
-pub fn read_here(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
-    let tables = router.tables();
+pub fn read_here(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
+    let tables = &context.tables;
     if !has_applied(tables, run, read.to) {
         return Err(behind());
     }
@@ -73,7 +74,7 @@ pub fn read_here(router: &Router, run: &RunKey, read: HistoryRead) -> Result<Vec
         }
     }
     // The shard may have left this node meanwhile.
-    if router.group(router.shard_of_slot(run.workflow.slot()))?.is_observer() {
+    if context.group(context.router.shard_of_slot(run.workflow.slot()))?.is_observer() {
         Err(behind())
     } else {
         Ok(found)

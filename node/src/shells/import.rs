@@ -33,8 +33,8 @@ use crate::{
     base::audit::{attempt, on_behalf},
     shells::{
         cluster,
+        context::NodeContext,
         messages::{self, NodeMessage, NodeReply},
-        router::Router,
     },
 };
 
@@ -55,37 +55,37 @@ pub struct ImportedRun {
 }
 
 /// Answers an operator, whichever node is asked.
-pub async fn anywhere(router: &Router, run: ImportedRun) -> Result<NodeReply, Reject> {
-    let cluster = knowing(router, &run.namespace).await?;
-    let shard = router.shard_of(&cluster.namespace(&run.namespace)?.id, &run.workflow_id);
+pub async fn anywhere(context: &NodeContext, run: ImportedRun) -> Result<NodeReply, Reject> {
+    let cluster = knowing(context, &run.namespace).await?;
+    let shard = context.router.shard_of(&cluster.namespace(&run.namespace)?.id, &run.workflow_id);
     let attempt = attempt().map(|attempt| {
         let act = Act { operation: "Import".into(), namespace: run.namespace.clone(), ..attempt.act };
         Box::new(Attempt { act, is_routine: false })
     });
-    messages::send_within(router, shard, NodeMessage::ImportHere { run, attempt }, IMPORT_TIMEOUT).await
+    messages::send_within(context, shard, NodeMessage::ImportHere { run, attempt }, IMPORT_TIMEOUT).await
 }
 
 /// The same, as the leader of the run's shard.
 pub async fn here(
-    router: &Router,
+    context: &NodeContext,
     run: ImportedRun,
     attempt: Option<Box<Attempt>>,
 ) -> Result<NodeReply, Reject> {
-    let cluster = knowing(router, &run.namespace).await?;
+    let cluster = knowing(context, &run.namespace).await?;
     let decoded = tokio::task::spawn_blocking(move || decode(&cluster, run)).await;
     let (workflow, import) = decoded.map_err(|error| Reject::Internal(error.to_string()))??;
-    match on_behalf(attempt, router.call((workflow, Request::Import(Box::new(import))))).await? {
+    match on_behalf(attempt, context.call((workflow, Request::Import(Box::new(import))))).await? {
         Reply::Imported { is_new } => Ok(NodeReply::Imported { is_new }),
         _ => Err(messages::misfit()),
     }
 }
 
-async fn knowing(router: &Router, namespace: &str) -> Result<std::sync::Arc<Cluster>, Reject> {
-    let is_known = router.cluster().borrow().namespace(namespace).is_ok();
+async fn knowing(context: &NodeContext, namespace: &str) -> Result<std::sync::Arc<Cluster>, Reject> {
+    let is_known = context.cluster.borrow().namespace(namespace).is_ok();
     if !is_known {
-        cluster::refresh(router).await?;
+        cluster::refresh(context).await?;
     }
-    Ok(router.cluster().borrow().clone())
+    Ok(context.cluster.borrow().clone())
 }
 
 fn decode(cluster: &Cluster, run: ImportedRun) -> Result<(WorkflowKey, Import), Reject> {

@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::status::NO_LEADER;
 use crate::shells::{
+    context::NodeContext,
     messages::{self, NodeMessage, NodeReply, misfit},
-    router::Router,
 };
 
 /// Rows that one shard reads at once for a list or a count.
@@ -106,9 +106,9 @@ impl Stored for Counted<'_> {
 }
 
 /// The first rows of a shard that pass the filter, in list order.
-pub async fn of_shard(router: &Router, shard: u16, query: &ListQuery) -> Result<Part, Reject> {
+pub async fn of_shard(context: &NodeContext, shard: u16, query: &ListQuery) -> Result<Part, Reject> {
     let (most, of) = (query.most, query.of);
-    in_shard(router, shard, query, move |search, tables| match starts(&search, of) {
+    in_shard(context, shard, query, move |search, tables| match starts(&search, of) {
         None => search.list(tables, most),
         Some(starts) => search.list_at(tables, starts, most),
     })
@@ -117,12 +117,12 @@ pub async fn of_shard(router: &Router, shard: u16, query: &ListQuery) -> Result<
 
 /// How many rows of a shard pass the filter, and up to where they were counted if there are more.
 pub async fn count_of_shard(
-    router: &Router,
+    context: &NodeContext,
     shard: u16,
     query: &ListQuery,
 ) -> Result<(Counts, Option<Vec<u8>>), Reject> {
     let of = query.of;
-    in_shard(router, shard, query, move |search, tables| match starts(&search, of) {
+    in_shard(context, shard, query, move |search, tables| match starts(&search, of) {
         None => search.count(tables),
         Some(starts) => search.count_at(tables, starts),
     })
@@ -130,12 +130,15 @@ pub async fn count_of_shard(
 }
 
 /// The open workflows of a namespace in the shards that this node takes itself to lead. It reads tallies, and blocks.
-pub fn open_here(router: &Router, namespace_id: &str) -> Option<i64> {
+pub fn open_here(context: &NodeContext, namespace_id: &str) -> Option<i64> {
     let query = ListQuery::new(Listed::Workflows, namespace_id, "ExecutionStatus = 'Running'");
-    let slots =
-        router.shards().filter(|shard| router.leads(*shard)).flat_map(|shard| router.register().slots(shard));
+    let slots = context
+        .router
+        .shards()
+        .filter(|shard| context.router.leads(*shard))
+        .flat_map(|shard| context.register.slots(shard));
     let blocks: Vec<u16> = slots.copied().step_by(usize::from(SLOTS_PER_BLOCK)).collect();
-    let filter = parse(router, &query).ok()?;
+    let filter = parse(context, &query).ok()?;
     let search = Search {
         namespace_id,
         filter: &filter,
@@ -144,7 +147,7 @@ pub fn open_here(router: &Router, namespace_id: &str) -> Option<i64> {
         reads_max: READS_MAX,
         row_of_state: list::row_of_state,
     };
-    Some(search.count(&Counted { tables: router.tables(), reads: Cell::new(0) }).ok()?.0.total)
+    Some(search.count(&Counted { tables: &context.tables, reads: Cell::new(0) }).ok()?.0.total)
 }
 
 /// Behind what the rows of a list lie that has no index.
@@ -165,17 +168,17 @@ fn starts(search: &Search<'_>, of: Listed) -> Option<Vec<Vec<u8>>> {
 
 /// Reads rows of a shard, once its leader is known to lead, where it is no harm to wait for the disk.
 async fn in_shard<T: Send + 'static>(
-    router: &Router,
+    context: &NodeContext,
     shard: u16,
     query: &ListQuery,
     read: impl FnOnce(Search<'_>, &Counted<'_>) -> Result<T, SearchError> + Send + 'static,
 ) -> Result<T, Reject> {
-    let group = router.groups().get(u64::from(shard)).map_err(|_| no_leader())?;
+    let group = context.groups.get(u64::from(shard)).map_err(|_| no_leader())?;
     group.read_index().await.map_err(|_| no_leader())?;
-    let filter = parse(router, query)?;
-    let slots = router.cluster().borrow().slots.clone();
+    let filter = parse(context, query)?;
+    let slots = context.cluster.borrow().slots.clone();
     let blocks: Vec<u16> = slots.slots_of(shard).step_by(usize::from(SLOTS_PER_BLOCK)).collect();
-    let (tables, metrics, query) = (router.tables().clone(), router.metrics().clone(), query.clone());
+    let (tables, metrics, query) = (context.tables.clone(), context.metrics.clone(), query.clone());
     let read = tokio::task::spawn_blocking(move || {
         let tables = Counted { tables: &tables, reads: Cell::new(0) };
         let search = Search {
@@ -200,13 +203,13 @@ async fn in_shard<T: Send + 'static>(
 
 /// The first rows of all shards, in list order: as many as are wanted, unless there are no more of them or
 /// they are hard to find.
-pub async fn of_cluster(router: &Router, mut query: ListQuery) -> Result<Part, Reject> {
-    parse(router, &query)?;
+pub async fn of_cluster(context: &NodeContext, mut query: ListQuery) -> Result<Part, Reject> {
+    parse(context, &query)?;
     let until = Instant::now() + LIST_PATIENCE;
     let mut listed = Part::default();
     loop {
         let now = &query;
-        let asked = shards(router).into_iter().map(|shard| patiently(move || ask(router, shard, now)));
+        let asked = shards(context).into_iter().map(|shard| patiently(move || ask(context, shard, now)));
         let part = merge(futures::future::try_join_all(asked).await?, query.most);
         query.most -= part.rows.len();
         listed.rows.extend(part.rows);
@@ -219,14 +222,14 @@ pub async fn of_cluster(router: &Router, mut query: ListQuery) -> Result<Part, R
 }
 
 /// How many rows of all shards pass the filter.
-pub async fn count_of_cluster(router: &Router, query: ListQuery) -> Result<Counts, Reject> {
-    parse(router, &query)?;
-    let counted = shards(router).into_iter().map(|shard| {
+pub async fn count_of_cluster(context: &NodeContext, query: ListQuery) -> Result<Counts, Reject> {
+    parse(context, &query)?;
+    let counted = shards(context).into_iter().map(|shard| {
         let mut query = query.clone();
         async move {
             let mut counts = Counts::default();
             loop {
-                let (part, read_to) = patiently(|| ask_count(router, shard, &query)).await?;
+                let (part, read_to) = patiently(|| ask_count(context, shard, &query)).await?;
                 counts.merge(&part)?;
                 match read_to {
                     Some(read_to) => query.after = read_to,
@@ -255,30 +258,30 @@ pub async fn patiently<T, Asked: Future<Output = Result<T, Reject>>>(
     }
 }
 
-async fn ask(router: &Router, shard: u16, query: &ListQuery) -> Result<Part, Reject> {
-    match messages::send(router, shard, NodeMessage::List { shard, query: query.clone() }).await? {
+async fn ask(context: &NodeContext, shard: u16, query: &ListQuery) -> Result<Part, Reject> {
+    match messages::send(context, shard, NodeMessage::List { shard, query: query.clone() }).await? {
         NodeReply::Rows(part) => Ok(part),
         _ => Err(misfit()),
     }
 }
 
 async fn ask_count(
-    router: &Router,
+    context: &NodeContext,
     shard: u16,
     query: &ListQuery,
 ) -> Result<(Counts, Option<Vec<u8>>), Reject> {
-    match messages::send(router, shard, NodeMessage::Count { shard, query: query.clone() }).await? {
+    match messages::send(context, shard, NodeMessage::Count { shard, query: query.clone() }).await? {
         NodeReply::Counted { counts, read_to } => Ok((counts, read_to)),
         _ => Err(misfit()),
     }
 }
 
-fn shards(router: &Router) -> Vec<u16> {
-    router.cluster().borrow().slots.shards()
+fn shards(context: &NodeContext) -> Vec<u16> {
+    context.cluster.borrow().slots.shards()
 }
 
-pub fn parse(router: &Router, query: &ListQuery) -> Result<Filter, Reject> {
-    let cluster = router.cluster().borrow().clone();
+pub fn parse(context: &NodeContext, query: &ListQuery) -> Result<Filter, Reject> {
+    let cluster = context.cluster.borrow().clone();
     let attributes = cluster
         .namespace_by_id(&query.namespace_id)
         .map(|namespace| namespace.custom_attributes())

@@ -32,9 +32,9 @@ use crate::{
     shells::{
         barrier,
         cluster::{self, CLUSTER_SHARD},
+        context::NodeContext,
         machine::ClusterView,
         messages::{self, NodeMessage, NodeReply},
-        router::Router,
         upgrade,
     },
 };
@@ -105,13 +105,13 @@ pub fn addresses(node: &NodeInfo) -> everlog_raft_store::Member {
     }
 }
 
-pub async fn answer(router: &Router, asked: MemberRequest) -> Result<NodeReply, Reject> {
+pub async fn answer(context: &NodeContext, asked: MemberRequest) -> Result<NodeReply, Reject> {
     if let MemberRequest::Join(node) | MemberRequest::Announce(node) = &asked {
         peer::endpoint(&node.peer_address).map_err(|error| Reject::InvalidArgument(error.to_string()))?;
     }
     let request = match asked {
         MemberRequest::List => {
-            let cluster = router.cluster().borrow();
+            let cluster = context.cluster.borrow();
             let (members, placement) =
                 (cluster.members.values().cloned().collect(), cluster.placement.clone());
             return Ok(NodeReply::Members(Listed {
@@ -121,39 +121,39 @@ pub async fn answer(router: &Router, asked: MemberRequest) -> Result<NodeReply, 
             }));
         }
         MemberRequest::HasLeft { shard, node } => {
-            barrier::committed_here(router, shard).await?;
-            let members = router.group(shard)?.membership();
+            barrier::committed_here(context, shard).await?;
+            let members = context.group(shard)?.membership();
             let has_left = members.is_settled() && !members.has(node);
             return has_left
                 .then_some(NodeReply::Done)
                 .ok_or_else(|| Reject::Unavailable(format!("shard {shard} has the node")));
         }
         MemberRequest::SetReplicas(replicas) => Request::SetReplicas { replicas },
-        MemberRequest::Upgrade => upgrade::request(router, Duration::ZERO).await?,
-        MemberRequest::Join(node) => Request::Join { node, live: live(router).await },
+        MemberRequest::Upgrade => upgrade::request(context, Duration::ZERO).await?,
+        MemberRequest::Join(node) => Request::Join { node, live: live(context).await },
         MemberRequest::Announce(node) => {
             // The address was checked above.
-            let _ = router.peers().learn(node.id, &node.peer_address, Source::Announcement);
+            let _ = context.peers.learn(node.id, &node.peer_address, Source::Announcement);
             Request::Announce { node }
         }
         MemberRequest::Drain(node) => {
-            let live = live(router).await;
-            check_majorities_without(router, node, &live)?;
+            let live = live(context).await;
+            check_majorities_without(context, node, &live)?;
             Request::Drain { node, live }
         }
         MemberRequest::Resume(node) => Request::Resume { node },
-        MemberRequest::Remove(node) => Request::Remove { node, live: live(router).await },
+        MemberRequest::Remove(node) => Request::Remove { node, live: live(context).await },
     };
     tokio::select! {
         biased;
-        () = router.peers().cut_off() => Err(Reject::Unavailable(NO_MAJORITY.into())),
-        decided = decide_patiently(router, request) => decided.map(NodeReply::Cluster),
+        () = context.peers.cut_off() => Err(Reject::Unavailable(NO_MAJORITY.into())),
+        decided = decide_patiently(context, request) => decided.map(NodeReply::Cluster),
     }
 }
 
 /// Only the groups know where the shards are at this moment.
-fn check_majorities_without(router: &Router, node: NodeId, live: &[NodeId]) -> Result<(), Reject> {
-    for group in router.groups().iter() {
+fn check_majorities_without(context: &NodeContext, node: NodeId, live: &[NodeId]) -> Result<(), Reject> {
+    for group in context.groups.iter() {
         let voters = group.voters();
         let left = voters.iter().filter(|voter| **voter != node && live.contains(voter)).count();
         if voters.contains(&node) && 2 * left <= voters.len() {
@@ -177,31 +177,31 @@ pub fn has_joined(view: ClusterView, me: NodeId) -> impl Fn() -> Result<(), Stri
 }
 
 /// Waits out a change of the leader. A join that is repeated replaces the first one.
-async fn decide_patiently(router: &Router, request: Request) -> Result<Reply, Reject> {
+async fn decide_patiently(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
     for _ in 1..TRIES_MAX {
-        match cluster::decide(router, request.clone()).await {
+        match cluster::decide(context, request.clone()).await {
             Err(Reject::Unavailable(_)) => tokio::time::sleep(LOOK_EVERY).await,
             decided => return decided,
         }
     }
-    cluster::decide(router, request).await
+    cluster::decide(context, request).await
 }
 
 /// The nodes that a majority can count on now.
-async fn live(router: &Router) -> Vec<NodeId> {
-    let mut others = router.peers().statuses().await;
+async fn live(context: &NodeContext) -> Vec<NodeId> {
+    let mut others = context.peers.statuses().await;
     others.retain(|_, status| !status.recovering && !status.draining);
-    let is_recovering = router.groups().recovering().borrow().is_some();
-    others.into_keys().chain((!is_recovering).then_some(router.me())).collect()
+    let is_recovering = context.groups.recovering().borrow().is_some();
+    others.into_keys().chain((!is_recovering).then_some(context.me)).collect()
 }
 
 /// Follows the list of members until the node stops.
-pub async fn follow(router: Router, node: Node) {
+pub async fn follow(context: NodeContext, node: Node) {
     let mut stopping = node.stopping.clone();
     let connecting = async {
         let (mut remembered, mut is_failing) = (BTreeMap::new(), false);
         loop {
-            let cluster = router.cluster().borrow().clone();
+            let cluster = context.cluster.borrow().clone();
             connect(&node, &cluster);
             if cluster.members != remembered {
                 match remember(&node, &cluster).await {
@@ -217,7 +217,7 @@ pub async fn follow(router: Router, node: Node) {
     let changing = async {
         let mut failures = 0;
         loop {
-            let changed = change_groups(&router).await.and(note_progress(&router, &node.config).await);
+            let changed = change_groups(&context).await.and(note_progress(&context, &node.config).await);
             failures = if changed.is_ok() { 0 } else { failures + 1 };
             if let (Err(error), FAILURES_MIN) = (changed, failures) {
                 tracing::warn!(?error, "a change of the members is stuck; see `everlog cluster status`");
@@ -226,7 +226,7 @@ pub async fn follow(router: Router, node: Node) {
         }
     };
     tokio::select! {
-        _ = futures::future::join3(connecting, changing, announce(&router, &node)) => {}
+        _ = futures::future::join3(connecting, changing, announce(&context, &node)) => {}
         () = crate::base::risen(&mut stopping) => {}
     }
 }
@@ -260,23 +260,23 @@ async fn remember(node: &Node, cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Corrects this node's entry in the list. The other nodes pass that on: no leader reaches a node that has moved.
-async fn announce(router: &Router, node: &Node) {
+async fn announce(context: &NodeContext, node: &Node) {
     let me = describe(&node.config);
     // After a kill, this node's own list may be old or empty until a leader reaches it.
-    let mut is_confirmed = router.peers().known().is_empty();
+    let mut is_confirmed = context.peers.known().is_empty();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         // The others may have heard another address meanwhile.
         is_confirmed &= node.fitness.check(Cause::Network).is_ok();
-        if is_confirmed
-            && router.cluster().borrow().members.get(&me.id).is_none_or(|listed| listed.info == me)
+        if is_confirmed && context.cluster.borrow().members.get(&me.id).is_none_or(|listed| listed.info == me)
         {
             continue;
         }
-        let tell =
-            |node| messages::send_to(router, node, NodeMessage::Members(MemberRequest::Announce(me.clone())));
+        let tell = |node| {
+            messages::send_to(context, node, NodeMessage::Members(MemberRequest::Announce(me.clone())))
+        };
         for answer in
-            futures::future::join_all(router.peers().reached().into_iter().chain([me.id]).map(tell)).await
+            futures::future::join_all(context.peers.reached().into_iter().chain([me.id]).map(tell)).await
         {
             if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) = answer {
                 return tracing::error!(why, "the cluster refuses the name or the address of this node");
@@ -287,23 +287,23 @@ async fn announce(router: &Router, node: &Node) {
 }
 
 /// Takes the next step in each group that this node leads.
-async fn change_groups(router: &Router) -> Result<(), Reject> {
-    if steps(router, BTreeSet::new()).is_empty() {
+async fn change_groups(context: &NodeContext) -> Result<(), Reject> {
+    if steps(context, BTreeSet::new()).is_empty() {
         return Ok(());
     }
-    let statuses = router.peers().statuses().await;
+    let statuses = context.peers.statuses().await;
     let is_fit = |node: &NodeId| {
         statuses.get(node).is_some_and(|it| {
             it.initialized
-                && it.reaches.contains(&router.me())
+                && it.reaches.contains(&context.me)
                 && !(it.recovering || it.draining || it.short_of_room)
         })
     };
     // An old list could bring back a node that has left.
-    cluster::refresh(router).await?;
-    let unfit = router.cluster().borrow().members.keys().copied().filter(|node| !is_fit(node)).collect();
-    let changes = steps(router, unfit).into_iter().map(|(group, step)| async move {
-        group.change_members(step, router.peers()).await?;
+    cluster::refresh(context).await?;
+    let unfit = context.cluster.borrow().members.keys().copied().filter(|node| !is_fit(node)).collect();
+    let changes = steps(context, unfit).into_iter().map(|(group, step)| async move {
+        group.change_members(step, &context.peers).await?;
         // A former member gives up its rows only for a later entry than it knows, and the shard may be idle.
         drop(group.propose(group.leadership().borrow().term, Payload::new(Entry::default().encode())));
         Ok(())
@@ -315,8 +315,8 @@ async fn change_groups(router: &Router) -> Result<(), Reject> {
         .map_err(Reject::Unavailable)
 }
 
-fn steps(router: &Router, unfit: BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
-    let cluster = router.cluster().borrow().clone();
+fn steps(context: &NodeContext, unfit: BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
+    let cluster = context.cluster.borrow().clone();
     let leaving: BTreeSet<NodeId> =
         cluster.members.values().filter(|it| !it.stays()).map(|it| it.info.id).collect();
     let step = |group: &Group| {
@@ -325,25 +325,25 @@ fn steps(router: &Router, unfit: BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
         let is_wanted = |member: &&Member| match group.id() == u64::from(CLUSTER_SHARD) {
             true => {
                 member.stays()
-                    || router.groups().iter().skip(1).any(|other| other.membership().has(member.info.id))
+                    || context.groups.iter().skip(1).any(|other| other.membership().has(member.info.id))
             }
             false => voters.contains(&member.info.id),
         };
         let members =
             cluster.active_members().filter(is_wanted).map(|it| (it.info.id, addresses(&it.info))).collect();
         let wanted = Wanted { members, voters, leaving: leaving.clone(), unfit: unfit.clone() };
-        group.membership().next_step(&wanted, router.me())
+        group.membership().next_step(&wanted, context.me)
     };
-    let led = router.groups().iter().filter(|group| group.leadership().borrow().is_me);
+    let led = context.groups.iter().filter(|group| group.leadership().borrow().is_me);
     led.filter_map(|group| Some((group, step(group)?))).collect()
 }
 
 /// Writes into the list how far the groups have come.
-async fn note_progress(router: &Router, config: &Config) -> Result<(), Reject> {
-    if !router.leads(CLUSTER_SHARD) {
+async fn note_progress(context: &NodeContext, config: &Config) -> Result<(), Reject> {
+    if !context.router.leads(CLUSTER_SHARD) {
         return Ok(());
     }
-    let cluster = router.cluster().borrow().clone();
+    let cluster = context.cluster.borrow().clone();
     if cluster.members.is_empty() {
         let founder = |(id, member): (NodeId, everlog_raft_store::Member)| NodeInfo {
             id,
@@ -353,32 +353,32 @@ async fn note_progress(router: &Router, config: &Config) -> Result<(), Reject> {
             public_address: member.api_address,
             feature_level: cluster.feature_level,
         };
-        let voters = router.groups().members().into_iter().map(founder).collect();
-        cluster::decide_here(router, Request::SetReplicas { replicas: config.raft.replicas }).await?;
-        cluster::decide_here(router, Request::Enroll { voters }).await?;
+        let voters = context.groups.members().into_iter().map(founder).collect();
+        cluster::decide_here(context, Request::SetReplicas { replicas: config.raft.replicas }).await?;
+        cluster::decide_here(context, Request::Enroll { voters }).await?;
     }
     for Member { info: NodeInfo { id: node, name, .. }, state, .. } in cluster.active_members() {
-        let groups = || router.groups().iter().map(Group::membership).zip(&cluster.placement.voters);
+        let groups = || context.groups.iter().map(Group::membership).zip(&cluster.placement.voters);
         let has_its_shards = || {
-            router.groups().members().contains_key(node)
+            context.groups.members().contains_key(node)
                 && groups().all(|(it, wanted)| {
                     !wanted.contains(node) || (it.is_settled() && it.voters.contains(node))
                 })
         };
         if *state == MemberState::Learner && has_its_shards() {
-            cluster::decide_here(router, Request::Promote { node: *node }).await?;
+            cluster::decide_here(context, Request::Promote { node: *node }).await?;
             tracing::info!(node, name, "a node has joined, and votes in all of its shards");
         } else if *state == MemberState::Leaving && groups().all(|(it, _)| !it.has(*node)) {
             // This node's view of a group may be from before the other one came.
-            for shard in router.shards() {
+            for shard in context.router.shards() {
                 messages::send(
-                    router,
+                    context,
                     shard,
                     NodeMessage::Members(MemberRequest::HasLeft { shard, node: *node }),
                 )
                 .await?;
             }
-            cluster::decide_here(router, Request::Left { node: *node }).await?;
+            cluster::decide_here(context, Request::Left { node: *node }).await?;
             tracing::info!(node, name, "a node has left the cluster");
         }
     }

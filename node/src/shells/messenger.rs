@@ -32,9 +32,9 @@ use tokio::sync::Semaphore;
 use crate::api::{SystemEndpoint, checks::dynamic_config::DynamicConfig};
 use crate::base::audit;
 use crate::shells::{
+    context::NodeContext,
     messages::{self, NodeMessage, NodeReply, misfit},
     nexus::{self, external::External},
-    router::Router,
     shard::LimitsOf,
 };
 
@@ -47,7 +47,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub struct Messenger {
-    router: Router,
+    context: NodeContext,
     limits: LimitsOf,
     room: Arc<Semaphore>,
     room_for_calls: Arc<Semaphore>,
@@ -57,11 +57,11 @@ pub struct Messenger {
 }
 
 impl Messenger {
-    pub fn new(router: Router, limits: LimitsOf, dynamic: Arc<DynamicConfig>) -> Messenger {
+    pub fn new(context: NodeContext, limits: LimitsOf, dynamic: Arc<DynamicConfig>) -> Messenger {
         let room = Arc::new(Semaphore::new(UNDER_WAY_MAX));
         let room_for_calls = Arc::new(Semaphore::new(CALLS_UNDER_WAY_MAX));
         let external = Arc::new(External::new(dynamic));
-        Messenger { router, limits, room, room_for_calls, external, system: Arc::default() }
+        Messenger { context, limits, room, room_for_calls, external, system: Arc::default() }
     }
 
     pub fn install(&self, system: SystemEndpoint) {
@@ -88,7 +88,7 @@ impl Messenger {
         match body {
             Body::Post(_) => None,
             Body::NexusCall(call) => {
-                let cluster = self.router.cluster().borrow().clone();
+                let cluster = self.context.cluster.borrow().clone();
                 let is_external = cluster
                     .endpoint(&call.endpoint_id, &call.endpoint)
                     .is_some_and(|endpoint| matches!(endpoint.spec.target, EndpointTarget::External { .. }));
@@ -101,28 +101,28 @@ impl Messenger {
     async fn carry(&self, mut message: Message, has_room: bool) -> Option<Message> {
         // Also in a namespace that was deleted: its semaphores empty themselves so.
         if let Body::Ticket(verb, _) = message.body {
-            return match tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.router, &message)).await {
+            return match tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.context, &message)).await {
                 Ok(Ok(outcome)) => message.sequel(&outcome),
                 _ if verb == Verb::Acquire => {
-                    self.router.offer_refused(&message.from);
+                    self.context.offer_refused(&message.from);
                     None
                 }
                 _ => None,
             };
         }
-        let known = self.router.cluster().borrow().clone();
+        let known = self.context.cluster.borrow().clone();
         let from = known.namespace_by_id(&message.from.workflow.namespace_id).ok()?;
         message.from_namespace = from.name.clone();
         let to = known.namespace_by_id(&message.to.namespace_id).ok();
         let outcome = if let Some(outcome) = self.tell_stranger(&message).await {
             Ok(Ok(outcome))
         } else if to.is_some() {
-            tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.router, &message)).await
+            tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.context, &message)).await
         } else {
             Ok(Ok(without_namespace(&message.body)))
         };
         let Ok(Ok(outcome)) = outcome else {
-            self.router.offer_refused(&message.from);
+            self.context.offer_refused(&message.from);
             return None;
         };
         if matches!(message.body, Body::ReleaseChild) {
@@ -132,7 +132,7 @@ impl Messenger {
         let _room = if has_room { None } else { self.room.acquire().await.ok() };
         if let Some((kind, answer)) = for_standalone(&message, &outcome) {
             // An answer that is lost is asked for again: the sender still owes its message.
-            let _ = self.router.call((StandaloneKey { kind, named: message.from.workflow }, answer)).await;
+            let _ = self.context.call((StandaloneKey { kind, named: message.from.workflow }, answer)).await;
             return None;
         }
         let delivered = Request::Delivered {
@@ -141,7 +141,7 @@ impl Messenger {
             outcome,
             namespace: to.map(|namespace| namespace.name.clone()).unwrap_or_default(),
         };
-        match self.router.call((message.from.workflow, delivered)).await {
+        match self.context.call((message.from.workflow, delivered)).await {
             Ok(Reply::Noted(next)) => next.map(|next| *next),
             _ => None,
         }
@@ -163,7 +163,7 @@ impl Messenger {
             }
             Body::NexusCall(call) => {
                 let limits = (self.limits)(&message.from.workflow.namespace_id);
-                nexus::call::make(&self.router, &self.external, &limits, message, call).await
+                nexus::call::make(&self.context, &self.external, &limits, message, call).await
             }
             Body::NexusCompletion(completion) if completion.operation.is_none() => {
                 let failure = callback::refusal("BAD_REQUEST", "invalid callback token", false);
@@ -176,18 +176,18 @@ impl Messenger {
     }
 }
 
-async fn ask(router: &Router, message: &Message) -> Result<Outcome, Reject> {
-    let shard = router.shard_of(&message.to.namespace_id, &message.to.workflow_id);
-    match messages::send(router, shard, NodeMessage::Message(message.clone(), audit::attempt())).await? {
+async fn ask(context: &NodeContext, message: &Message) -> Result<Outcome, Reject> {
+    let shard = context.router.shard_of(&message.to.namespace_id, &message.to.workflow_id);
+    match messages::send(context, shard, NodeMessage::Message(message.clone(), audit::attempt())).await? {
         NodeReply::Message(outcome) => Ok(outcome),
         _ => Err(misfit()),
     }
 }
 
 /// Takes a completion that another server has sent to its operation.
-pub async fn complete(router: &Router, completion: Completion) -> Result<Called, Reject> {
+pub async fn complete(context: &NodeContext, completion: Completion) -> Result<Called, Reject> {
     let message = completion_from_elsewhere(completion).ok_or_else(misfit)?;
-    match tokio::time::timeout(ANSWER_TIMEOUT, ask(router, &message)).await {
+    match tokio::time::timeout(ANSWER_TIMEOUT, ask(context, &message)).await {
         Ok(Ok(Outcome::Nexus(outcome))) => Ok(*outcome),
         Ok(Ok(_)) => Err(misfit()),
         Ok(Err(reject)) => Err(reject),
@@ -213,7 +213,7 @@ fn for_standalone(message: &Message, outcome: &Outcome) -> Option<(Kind, Standal
 }
 
 /// A message for a workflow, or for an operation that runs on its own, whose shard this node leads.
-pub async fn hear(router: &Router, message: Message) -> Result<Outcome, Reject> {
+pub async fn hear(context: &NodeContext, message: Message) -> Result<Outcome, Reject> {
     if let Body::NexusCompletion(completion) = &message.body
         && let Some(run) = completion.operation.as_ref().and_then(OperationRef::standalone)
     {
@@ -223,7 +223,7 @@ pub async fn hear(router: &Router, message: Message) -> Result<Outcome, Reject> 
             by_run: message.from.run_id.to_string(),
             from_namespace: message.from_namespace,
         };
-        return match router.call((run.key(), told)).await {
+        return match context.call((run.key(), told)).await {
             Ok(Reply::Message(outcome)) => Ok(outcome),
             Ok(_) => Err(Reject::Internal("a completion is answered with its outcome".into())),
             Err(Reject::NotFound(why)) => {
@@ -233,7 +233,7 @@ pub async fn hear(router: &Router, message: Message) -> Result<Outcome, Reject> 
             Err(reject) => Err(reject),
         };
     }
-    match router.call(message).await? {
+    match context.call(message).await? {
         Reply::Message(outcome) => Ok(outcome),
         _ => Err(Reject::Internal("a message is answered with its outcome".into())),
     }

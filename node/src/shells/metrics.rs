@@ -22,7 +22,7 @@ use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge,
 use crate::{
     api::grpc::metrics::ApiMetrics,
     base::metrics::{Durations, Metrics, durations},
-    shells::{list, machine::ClusterView, router::Router},
+    shells::{context::NodeContext, list, machine::ClusterView},
 };
 
 type Label = [(&'static str, &'static str); 1];
@@ -122,17 +122,17 @@ impl Tally {
 }
 
 /// Counts the open workflows of the shards that this node leads, for ever.
-pub async fn count_open(router: Router) {
-    let figure = router.metrics().add(
+pub async fn count_open(context: NodeContext) {
+    let figure = context.metrics.add(
         "everlog_open_workflows",
         "Workflows that run",
         Family::<Named<1>, Gauge>::default(),
     );
     loop {
         tokio::time::sleep(OPEN_COUNTED_EVERY).await;
-        let (router, cluster) = (router.clone(), router.cluster().borrow().clone());
+        let (context, cluster) = (context.clone(), context.cluster.borrow().clone());
         let count = move || {
-            let open_runs = |id: &String| Some(([namespace(&cluster, id)], list::open_here(&router, id)?));
+            let open_runs = |id: &String| Some(([namespace(&cluster, id)], list::open_here(&context, id)?));
             cluster.namespaces.keys().filter_map(open_runs).collect::<Vec<_>>()
         };
         let counts = tokio::task::spawn_blocking(count).await.unwrap_or_default();

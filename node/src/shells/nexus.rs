@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use crate::{
     api::backend::NexusAnswered,
     shells::{
+        context::NodeContext,
         messages::{self, NodeMessage, NodeReply},
-        router::Router,
     },
 };
 
@@ -42,7 +42,7 @@ pub struct NexusDispatch {
 }
 
 /// Hands a request to a worker of a queue, wherever that lives, and waits for the answer.
-pub async fn dispatch(router: &Router, dispatch: NexusDispatch) -> NexusAnswered {
+pub async fn dispatch(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
     let until = Instant::now() + dispatch.within;
     loop {
         let now = Instant::now();
@@ -50,25 +50,25 @@ pub async fn dispatch(router: &Router, dispatch: NexusDispatch) -> NexusAnswered
             return NexusAnswered::TimedOut;
         }
         let rest = NexusDispatch { within: until - now, ..dispatch.clone() };
-        match once(router, rest).await {
+        match once(context, rest).await {
             NexusAnswered::Moved => tokio::time::sleep(HOME_PAUSE).await,
             answered => return answered,
         }
     }
 }
 
-async fn once(router: &Router, dispatch: NexusDispatch) -> NexusAnswered {
-    let Some(home) = router.queue_home(&dispatch.key()) else { return NexusAnswered::Moved };
+async fn once(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
+    let Some(home) = context.router.queue_home(&dispatch.key()) else { return NexusAnswered::Moved };
     let within = dispatch.within + WAY_TIMEOUT;
-    match messages::send_to_within(router, home, NodeMessage::Nexus(dispatch), within).await {
+    match messages::send_to_within(context, home, NodeMessage::Nexus(dispatch), within).await {
         Ok(NodeReply::Nexus(answered)) => answered,
         _ => NexusAnswered::Moved,
     }
 }
 
 /// A request to a queue whose home is here.
-pub async fn here(router: &Router, dispatch: NexusDispatch) -> NexusAnswered {
-    match router.queues() {
+pub async fn here(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
+    match context.queues() {
         Some(queues) => queues.dispatch_nexus(dispatch).await,
         None => NexusAnswered::Moved,
     }

@@ -29,10 +29,10 @@ use crate::{
     api::backend::{Delivery, NexusAnswered, WorkerShutdown},
     base::clock::Clock,
     shells::{
+        context::NodeContext,
         deployments::polled_queue,
         messages::{self, HandedOut, NodeMessage, NodeReply},
         nexus::NexusDispatch,
-        router::Router,
     },
 };
 
@@ -120,11 +120,11 @@ enum Message {
 /// A cheap handle to the queues of this node.
 #[derive(Clone)]
 pub struct QueuesHandle {
-    pub(super) router: Router,
+    pub(super) context: NodeContext,
     pub(super) local: LocalQueues,
 }
 
-/// The part of the handle that the router keeps. With the whole it would keep itself, and the node's files, for ever.
+/// The part of the handle that the context keeps. With the whole it would keep itself, and the node's files, for ever.
 #[derive(Clone)]
 pub(super) struct LocalQueues {
     inbox: mpsc::Sender<Message>,
@@ -133,7 +133,7 @@ pub(super) struct LocalQueues {
 }
 
 /// Starts the task that owns the queues.
-pub fn start(router: Router, clock: Clock) -> QueuesHandle {
+pub fn start(context: NodeContext, clock: Clock) -> QueuesHandle {
     let (sender, inbox) = mpsc::channel(INBOX_MAX);
     let local = LocalQueues {
         inbox: sender,
@@ -144,12 +144,12 @@ pub fn start(router: Router, clock: Clock) -> QueuesHandle {
         queues: Queues::new(),
         polls: BTreeMap::new(),
         nexus: NexusRequests::default(),
-        router: router.clone(),
+        context: context.clone(),
         clock,
         back: local.inbox.clone(),
     };
     tokio::spawn(shell.run(inbox));
-    QueuesHandle { router, local }
+    QueuesHandle { context, local }
 }
 
 impl QueuesHandle {
@@ -157,26 +157,28 @@ impl QueuesHandle {
     pub fn offer(&self, shard: u16, offer: Offer) {
         let run = offer.run.clone();
         let (key, task) = Task::offered(shard, offer);
-        match self.router.queue_home(&key) {
-            Some(home) if home == self.router.me() => {
+        match self.context.router.queue_home(&key) {
+            Some(home) if home == self.context.me => {
                 if self.local.inbox.try_send(Message::Offer { key, task }).is_err() {
-                    self.router.offer_refused(&run);
+                    self.context.offer_refused(&run);
                 }
             }
             Some(home) => {
                 let Ok(permit) = self.local.remote.clone().try_acquire_owned() else {
-                    self.router.offer_refused(&run);
+                    self.context.offer_refused(&run);
                     return;
                 };
-                let router = self.router.clone();
+                let context = self.context.clone();
                 tokio::spawn(async move {
                     let _permit = permit;
-                    if router.internal(home, &NodeMessage::offer(&key, &task)).await.is_err() {
-                        router.offer_refused(&run);
+                    let sent = messages::send_to(&context, home, NodeMessage::offer(&key, &task)).await;
+                    // A home that is overloaded gets the task again when the shard repeats the offer by itself.
+                    if matches!(sent, Err(Reject::Unavailable(_))) {
+                        context.offer_refused(&run);
                     }
                 });
             }
-            None => self.router.offer_refused(&run),
+            None => self.context.offer_refused(&run),
         }
     }
 
@@ -281,7 +283,7 @@ struct Shell {
     queues: Queues,
     polls: BTreeMap<PollId, oneshot::Sender<Polled>>,
     nexus: NexusRequests,
-    router: Router,
+    context: NodeContext,
     clock: Clock,
     back: mpsc::Sender<Message>,
 }
@@ -291,8 +293,8 @@ impl Shell {
         // An alarm that rings too early costs less than one that is set again for every message.
         let alarm = tokio::time::sleep(IDLE_WAKE);
         tokio::pin!(alarm);
-        let mut deployments = self.router.deployments().changes();
-        let mut cluster = self.router.cluster().clone();
+        let mut deployments = self.context.deployments.changes();
+        let mut cluster = self.context.cluster.clone();
         let mut settings = Arc::default();
         let mut is_followed = true;
         let mut report = tokio::time::interval(REPORT_EVERY);
@@ -331,7 +333,7 @@ impl Shell {
     }
 
     fn report(&self) {
-        self.router.work_metrics().set_backlogs(self.queues.backlogs(self.clock.time()).collect());
+        self.context.work_metrics.set_backlogs(self.queues.backlogs(self.clock.time()).collect());
     }
 
     fn handle(&mut self, message: Message) {
@@ -340,9 +342,9 @@ impl Shell {
             Message::Offer { key, task } => match self.place(&key, &task) {
                 Some(version) => {
                     let key = QueueKey { version, ..key };
-                    self.router.work_metrics().task_offered(key.kind);
+                    self.context.work_metrics.task_offered(key.kind);
                     if key.kind != QueueKind::Sticky && !self.queues.is_polled(now, &key) {
-                        self.router.work_metrics().task_unpolled(key.kind);
+                        self.context.work_metrics.task_unpolled(key.kind);
                     }
                     self.queues.offer(now, &key, task);
                 }
@@ -402,8 +404,8 @@ impl Shell {
                 let _ = reply.send(self.nexus.is_for(&namespace_id, id) && self.nexus.answer(id, *answered));
             }
             Message::Moved => {
-                let router = self.router.clone();
-                let moved = |key: &QueueKey| router.queue_home(key) != Some(router.me());
+                let context = self.context.clone();
+                let moved = |key: &QueueKey| context.router.queue_home(key) != Some(context.me);
                 self.queues.close_where(now, moved);
                 self.nexus.forget_where(moved);
             }
@@ -417,7 +419,7 @@ impl Shell {
     /// The queue may have moved while the poll was on its way, or away with a task that it did not get. Then it ends
     /// like those that waited: no task would come for it here.
     fn poll(&mut self, now: Time, key: &QueueKey, poller: Poller) {
-        if self.router.queue_home(key) == Some(self.router.me()) {
+        if self.context.router.queue_home(key) == Some(self.context.me) {
             self.queues.poll(now, key, poller);
         } else {
             self.answer(poller.id, Polled::Empty);
@@ -426,14 +428,14 @@ impl Shell {
 
     /// The version whose workers may have a task; nothing if it belongs into no sticky queue any more.
     fn place(&self, key: &QueueKey, task: &Task) -> Option<Option<Arc<WorkerVersion>>> {
-        let directory = self.router.deployments().read();
+        let directory = self.context.deployments.read();
         place(&directory, key, task)
     }
 
     /// Tasks wait where they belonged when they were offered: they go where they belong now.
     fn place_anew(&mut self) {
-        let router = self.router.clone();
-        let directory = router.deployments().read();
+        let context = self.context.clone();
+        let directory = context.deployments.read();
         self.queues.place_anew(self.clock.time(), |key, task| place(&directory, key, task));
     }
 
@@ -450,9 +452,9 @@ impl Shell {
 
     /// Tells a silent queue if its workers are gone.
     fn look_for_workers(&self, key: QueueKey, runs: Vec<RunKey>) {
-        let (router, back) = (self.router.clone(), self.back.clone());
+        let (context, back) = (self.context.clone(), self.back.clone());
         tokio::spawn(async move {
-            if silence::are_workers_absent(&router, &key, runs).await {
+            if silence::are_workers_absent(&context, &key, runs).await {
                 let _ = back.send(Message::WorkersAbsent { key }).await;
             }
         });
@@ -470,13 +472,13 @@ impl Shell {
             self.take_nexus(id, matched);
             return;
         }
-        let router = self.router.clone();
+        let context = self.context.clone();
         let back = self.back.clone();
         tokio::spawn(async move {
-            let taken = take(&router, matched.take(routed(&router, &matched))).await;
+            let taken = take(&context, matched.take(routed(&context, &matched))).await;
             if let Ok(Some(_)) = &taken {
-                let waited = router.clock().time().since(matched.task.queued_at);
-                router.work_metrics().task_started(matched.queue.kind, waited);
+                let waited = context.clock.time().since(matched.task.queued_at);
+                context.work_metrics.task_started(matched.queue.kind, waited);
             }
             // The task may be owed still, and its next offer minutes away.
             let unanswered = taken.is_err().then(|| matched.task.key.run.clone());
@@ -486,7 +488,7 @@ impl Shell {
             };
             let _ = back.send(message).await;
             if let Some(run) = unanswered {
-                ask_for_offer(&router, &run).await;
+                ask_for_offer(&context, &run).await;
             }
         });
     }
@@ -498,15 +500,15 @@ impl Shell {
             HandedOut::Activity(task) => task.task_token.clone(),
             HandedOut::Nexus(_) => Vec::new(),
         };
-        let (router, back) = (self.router.clone(), self.back.clone());
+        let (context, back) = (self.context.clone(), self.back.clone());
         Delivery::new(move || {
             // There is no runtime when the node ends.
             let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
             runtime.spawn(async move {
                 if let Ok(token) = TaskToken::decode(&token) {
-                    let shard = router.shard_of_slot(token.workflow().slot());
+                    let shard = context.router.shard_of_slot(token.workflow().slot());
                     // If the shard does not hear of it, the task times out.
-                    let _ = messages::send(&router, shard, NodeMessage::ReturnTask(token)).await;
+                    let _ = messages::send(&context, shard, NodeMessage::ReturnTask(token)).await;
                 }
                 let _ = back.send(Message::Returned { matched }).await;
             });
@@ -531,12 +533,12 @@ impl Shell {
             self.nexus.refuse(id, Refusal::Full);
             return;
         }
-        let (router, refusal) = (self.router.clone(), queue.has_no_room(task));
+        let (context, refusal) = (self.context.clone(), queue.has_no_room(task));
         let workflow = &refusal.run.workflow;
-        let shard = router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
+        let shard = context.router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
         tokio::spawn(async move {
             // If the shard does not hear of it, it repeats the offer by itself.
-            let _ = messages::send(&router, shard, NodeMessage::NoRoom(refusal)).await;
+            let _ = messages::send(&context, shard, NodeMessage::NoRoom(refusal)).await;
         });
     }
 
@@ -545,8 +547,8 @@ impl Shell {
             self.nexus.refuse(id, reason);
             return;
         }
-        let router = self.router.clone();
-        tokio::spawn(async move { refused(&router, &task.key, reason).await });
+        let context = self.context.clone();
+        tokio::spawn(async move { refused(&context, &task.key, reason).await });
     }
 }
 
@@ -564,13 +566,13 @@ fn place(directory: &Directory, key: &QueueKey, task: &Task) -> Option<Option<Ar
 }
 
 /// What is known of versions when a worker takes a task.
-fn routed(router: &Router, matched: &Match) -> Routed {
+fn routed(context: &NodeContext, matched: &Match) -> Routed {
     let Match { queue: key, task, .. } = matched;
     let placement = &task.placement;
     let is_sticky = key.kind == QueueKind::Sticky;
     let name = if is_sticky { &placement.normal_queue } else { &*key.name };
     let queue = polled_queue(name, key.kind);
-    let directory = router.deployments().read();
+    let directory = context.deployments.read();
     let target = directory.target(&key.namespace_id, &queue, &task.key.run.workflow.workflow_id, placement);
     let version = key.version.as_deref();
     // A run that comes to the worker's version has to find its own queue there.
@@ -602,34 +604,34 @@ fn configs(settings: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>) -> BTreeMap
 }
 
 /// Asks the shard of a matched task to hand it out. None: it is no longer owed.
-async fn take(router: &Router, take: SubjectRequest) -> Result<Option<HandedOut>, Reject> {
-    let shard = router.shard_of_slot(take.subject().slot());
+async fn take(context: &NodeContext, take: SubjectRequest) -> Result<Option<HandedOut>, Reject> {
+    let shard = context.router.shard_of_slot(take.subject().slot());
     let Some(message) = NodeMessage::take(take) else { return Ok(None) };
-    match messages::send(router, shard, message).await? {
+    match messages::send(context, shard, message).await? {
         NodeReply::Task(task) => Ok(Some(task.into())),
         _ => Ok(None),
     }
 }
 
 /// A queue will not keep this task; its shard finds another way.
-async fn refused(router: &Router, key: &TaskKey, reason: Refusal) {
+async fn refused(context: &NodeContext, key: &TaskKey, reason: Refusal) {
     if !messages::matters(reason) {
         return;
     }
     let workflow = &key.run.workflow;
-    let shard = router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
-    let Some(request) = key.refused(reason) else { return ask_for_offer(router, &key.run).await };
+    let shard = context.router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
+    let Some(request) = key.refused(reason) else { return ask_for_offer(context, &key.run).await };
     if let Some(message) = NodeMessage::take((workflow.clone(), request).into()) {
         // If the shard does not hear of it, the task times out on the sticky queue instead.
-        let _ = messages::send(router, shard, message).await;
+        let _ = messages::send(context, shard, message).await;
     }
 }
 
 /// The shard of a run offers its tasks again soon.
-async fn ask_for_offer(router: &Router, run: &RunKey) {
-    let shard = router.shard_of_slot(run.workflow.slot());
-    if messages::send(router, shard, NodeMessage::OfferRefused { run: run.clone() }).await.is_err() {
+async fn ask_for_offer(context: &NodeContext, run: &RunKey) {
+    let shard = context.router.shard_of_slot(run.workflow.slot());
+    if messages::send(context, shard, NodeMessage::OfferRefused { run: run.clone() }).await.is_err() {
         // Nobody leads the shard, as far as is known here. It may be this node all the same.
-        router.offer_refused(run);
+        context.offer_refused(run);
     }
 }

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use crate::shells::{
     batches::delete_runs,
     cluster::{self, CLUSTER_SHARD},
+    context::NodeContext,
     list::{self, ListQuery, Listed},
-    router::Router,
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -23,13 +23,13 @@ const SWEEP_EVERY: Duration = Duration::from_secs(600);
 const PAGE_RUNS: usize = 100;
 
 /// Sweeps for ever.
-pub async fn enforce(router: Router) {
-    let (mut before, mut swept) = (router.cluster().borrow().clone(), Instant::now());
+pub async fn enforce(context: NodeContext) {
+    let (mut before, mut swept) = (context.cluster.borrow().clone(), Instant::now());
     // On every node, since any of them may be the next leader.
     let mut pending = BTreeSet::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let (now, is_due) = (router.cluster().borrow().clone(), swept.elapsed() > SWEEP_EVERY);
+        let (now, is_due) = (context.cluster.borrow().clone(), swept.elapsed() > SWEEP_EVERY);
         for (id, namespace) in &now.namespaces {
             let is_shorter = before.namespaces.get(id).is_some_and(|old| namespace.retention < old.retention);
             if is_due || is_shorter {
@@ -38,7 +38,7 @@ pub async fn enforce(router: Router) {
         }
         pending.retain(|id| now.namespaces.contains_key(id));
         for id in pending.clone() {
-            match sweep(&router, &id).await {
+            match sweep(&context, &id).await {
                 Ok(true) => {
                     pending.remove(&id);
                 }
@@ -57,20 +57,20 @@ pub async fn enforce(router: Router) {
 }
 
 /// Whether the sweep came to its end.
-async fn sweep(router: &Router, namespace_id: &str) -> Result<bool, Reject> {
+async fn sweep(context: &NodeContext, namespace_id: &str) -> Result<bool, Reject> {
     let mut after = Vec::new();
-    while router.leads(CLUSTER_SHARD) && router.clock().is_certain() {
+    while context.router.leads(CLUSTER_SHARD) && context.clock.is_certain() {
         // An operator who takes a mistake back stops the deletion.
-        cluster::refresh(router).await?;
-        let retention = router.cluster().borrow().namespace_by_id(namespace_id)?.retention;
-        let Some(limit) = router.clock().time().since(Time(0)).checked_sub(retention) else {
+        cluster::refresh(context).await?;
+        let retention = context.cluster.borrow().namespace_by_id(namespace_id)?.retention;
+        let Some(limit) = context.clock.time().since(Time(0)).checked_sub(retention) else {
             return Ok(true);
         };
         let query = format!("CloseTime < '{}' AND ({ALL_DIVISIONS})", (Time(0) + limit).proto());
         let query =
             ListQuery { after, most: PAGE_RUNS, ..ListQuery::new(Listed::Workflows, namespace_id, &query) };
-        let page = list::of_cluster(router, query).await?;
-        delete_runs(router, namespace_id, &page).await?;
+        let page = list::of_cluster(context, query).await?;
+        delete_runs(context, namespace_id, &page).await?;
         let Some(next) = page.rows.last().map(|row| row.sort_key.clone()).or(page.read_to) else {
             return Ok(true);
         };

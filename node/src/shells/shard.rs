@@ -44,7 +44,7 @@ use crate::{
         traces::{Commit, ShardSpan},
     },
     consensus::raft::{Group, ProposeError},
-    shells::{messenger::Messenger, metrics::Tally, queue::QueuesHandle, router::Router},
+    shells::{context::NodeContext, messenger::Messenger, metrics::Tally, queue::QueuesHandle},
 };
 
 /// Messages that may wait for one shard; more are refused.
@@ -189,18 +189,18 @@ pub struct Environment {
     pub world: NodeWorld,
     pub queues: QueuesHandle,
     pub messenger: Messenger,
-    pub router: Router,
+    pub context: NodeContext,
     pub clock: Clock,
     pub metrics: Metrics,
 }
 
 /// Starts the shard's task.
-pub fn start(context: Environment) -> ShardHandle {
+pub fn start(environment: Environment) -> ShardHandle {
     let (sender, inbox) = mpsc::channel(INBOX_MAX);
-    let handle = ShardHandle { inbox: sender, id: context.id, next_call: Arc::new(AtomicU64::new(1)) };
+    let handle = ShardHandle { inbox: sender, id: environment.id, next_call: Arc::new(AtomicU64::new(1)) };
     let shell = Shell {
-        shard: Shard::new(context.slots.clone()),
-        context,
+        shard: Shard::new(environment.slots.clone()),
+        environment,
         calls: BTreeMap::new(),
         spans: BTreeMap::new(),
         commit: None,
@@ -217,7 +217,7 @@ pub fn start(context: Environment) -> ShardHandle {
 
 struct Shell {
     shard: Shard,
-    context: Environment,
+    environment: Environment,
     calls: BTreeMap<Call, oneshot::Sender<Result<Reply, Reject>>>,
     /// Of the calls that are traced.
     spans: BTreeMap<Call, Box<ShardSpan>>,
@@ -236,9 +236,9 @@ struct Shell {
 
 impl Shell {
     async fn run(mut self, mut inbox: mpsc::Receiver<Message>) {
-        let mut leadership = self.context.group.leadership();
-        let register = self.context.router.register().clone();
-        let Some(mut apart) = register.changes(self.context.id) else { return };
+        let mut leadership = self.environment.group.leadership();
+        let register = self.environment.context.register.clone();
+        let Some(mut apart) = register.changes(self.environment.id) else { return };
         let mut messages = Vec::with_capacity(TURN_MESSAGES_MAX);
         self.follow_leadership(*leadership.borrow_and_update());
         // An alarm that rings too early costs less than one that is set again in every turn.
@@ -293,13 +293,13 @@ impl Shell {
                     break;
                 }
             }
-            let none_apart = register.is_empty(self.context.id);
+            let none_apart = register.is_empty(self.environment.id);
             for message in messages.drain(..) {
                 let input = match message {
                     Message::Request { call, request, reply, span, attempt } => {
                         let apart = match none_apart {
                             true => None,
-                            false => register.get(self.context.id, &request.subject()),
+                            false => register.get(self.environment.id, &request.subject()),
                         };
                         if let Some(apart) = apart {
                             let _ = reply.send(Err(apart.refusal()));
@@ -331,31 +331,36 @@ impl Shell {
                         continue;
                     }
                 };
-                self.shard.handle(self.context.clock.time(), input, &self.context.world);
+                self.shard.handle(self.environment.clock.time(), input, &self.environment.world);
             }
             self.held_until.take_if(|until| *until <= Instant::now());
             if self.held_until.is_none() {
-                self.shard.end_turn(self.context.clock.time(), &self.context.world);
+                self.shard.end_turn(self.environment.clock.time(), &self.environment.world);
             }
             self.carry_out();
         }
     }
 
     fn input(&mut self, input: Input) {
-        self.shard.handle(self.context.clock.time(), input, &self.context.world);
+        self.shard.handle(self.environment.clock.time(), input, &self.environment.world);
     }
 
     fn follow_leadership(&mut self, known: crate::consensus::raft::Leadership) {
         // The end of a hold is sent to the next leader.
         self.held_until = None;
         let input = if known.is_me {
-            Input::Lead { term: known.term, seed: self.context.clock.seed() }
+            Input::Lead { term: known.term, seed: self.environment.clock.seed() }
         } else {
             Input::Follow
         };
         if known.is_me || self.shard.leads() {
-            self.context.router.work_metrics().leadership_changed(known.is_me);
-            tracing::debug!(shard = self.context.id, term = known.term, leads = known.is_me, "leadership");
+            self.environment.context.work_metrics.leadership_changed(known.is_me);
+            tracing::debug!(
+                shard = self.environment.id,
+                term = known.term,
+                leads = known.is_me,
+                "leadership"
+            );
             self.input(input);
         }
     }
@@ -367,7 +372,7 @@ impl Shell {
                 self.input(Input::Committed { proposal });
             }
             Err(error) => {
-                tracing::debug!(shard = self.context.id, %error, "a proposal was lost");
+                tracing::debug!(shard = self.environment.id, %error, "a proposal was lost");
                 self.input(Input::Lost { proposal });
                 self.lead_again();
             }
@@ -378,12 +383,12 @@ impl Shell {
     /// be known before anything else is decided: an empty entry is proposed behind all that was, and when
     /// that is applied, everything before it is decided too.
     fn lead_again(&mut self) {
-        let known = *self.context.group.leadership().borrow();
+        let known = *self.environment.group.leadership().borrow();
         if self.shard.leads() || !known.is_me || self.recovering {
             return;
         }
         self.recovering = true;
-        let group = self.context.group.clone();
+        let group = self.environment.group.clone();
         let payload = Payload::new(Entry::default().encode());
         let barrier = group.propose(known.term, payload);
         self.barriers.push(Box::pin(async move {
@@ -397,9 +402,9 @@ impl Shell {
 
     fn barrier_ended(&mut self, term: u64, settled: bool) {
         self.recovering = false;
-        let known = *self.context.group.leadership().borrow();
+        let known = *self.environment.group.leadership().borrow();
         if settled && known.is_me && known.term == term && !self.shard.leads() {
-            self.input(Input::Lead { term, seed: self.context.clock.seed() });
+            self.input(Input::Lead { term, seed: self.environment.clock.seed() });
         } else {
             self.lead_again();
         }
@@ -413,12 +418,12 @@ impl Shell {
                     self.propose(proposal, term, entry, &kinds)
                 }
                 Output::ReadIndex { read } => {
-                    let group = self.context.group.clone();
+                    let group = self.environment.group.clone();
                     self.reads.push(Box::pin(async move { (read, group.read_index().await.is_ok()) }));
                 }
                 Output::Reply { call, reply } => {
                     if let (Some(span), Some(commit)) = (self.spans.remove(&call), &commit) {
-                        span.waited_for(commit, self.context.router.me());
+                        span.waited_for(commit, self.environment.context.me);
                     }
                     if let Some(caller) = self.calls.remove(&call) {
                         // A caller who has gone away does not need the answer.
@@ -427,31 +432,31 @@ impl Shell {
                 }
                 Output::Offer(offer) => self.offer(offer),
                 Output::Ask { ask, workflow, request } => {
-                    let router = self.context.router.clone();
+                    let context = self.environment.context.clone();
                     let answer = async move {
-                        (ask, crate::shells::ask::anywhere(&router, &workflow, &request).await)
+                        (ask, crate::shells::ask::anywhere(&context, &workflow, &request).await)
                     };
                     self.asks.push(Box::pin(answer));
                 }
-                Output::Send(message) => self.context.messenger.send(*message),
+                Output::Send(message) => self.environment.messenger.send(*message),
             }
         }
     }
 
     fn propose(&mut self, proposal: u64, term: u64, mut entry: Entry, kinds: &[&'static str]) {
         for kind in kinds {
-            self.context.metrics.round_waited(kind);
+            self.environment.metrics.round_waited(kind);
         }
-        self.context.metrics.log_entries(1);
-        entry.at = self.context.clock.time();
-        let (router, tally, began) = (self.context.router.clone(), Tally::of(&entry), Instant::now());
+        self.environment.metrics.log_entries(1);
+        entry.at = self.environment.clock.time();
+        let (context, tally, began) = (self.environment.context.clone(), Tally::of(&entry), Instant::now());
         let (mut bytes, acts) = (entry.encode(), std::mem::take(&mut entry.acts));
         if !acts.is_empty() {
             bytes = Envelope { at: entry.at, acts, ..Envelope::default() }.around(&bytes);
         }
         let payload = Payload { bytes: bytes.into(), prepared: Some(Arc::new(entry)) };
-        let traced = (!self.spans.is_empty()).then(|| (self.context.group.clone(), SystemTime::now()));
-        let outcome = self.context.group.propose(term, payload);
+        let traced = (!self.spans.is_empty()).then(|| (self.environment.group.clone(), SystemTime::now()));
+        let outcome = self.environment.group.propose(term, payload);
         self.proposals.push_back(Box::pin(async move {
             let outcome = match traced {
                 None => outcome.await.map(|_| None),
@@ -460,19 +465,19 @@ impl Shell {
                     outcome.map(|applied| Some(Commit { index: applied.index, proposed, durable }))
                 }
             };
-            router.work_metrics().proposed(began.elapsed(), outcome.is_ok().then_some(tally));
+            context.work_metrics.proposed(began.elapsed(), outcome.is_ok().then_some(tally));
             (proposal, outcome)
         }));
     }
 
     fn offer(&self, offer: Offer) {
-        self.context.queues.offer(self.context.id, offer);
+        self.environment.queues.offer(self.environment.id, offer);
     }
 
     fn until_wake(&self) -> Duration {
         match self.shard.wake_at() {
             Some(Time::NEVER) | None => IDLE_WAKE,
-            Some(at) => at.since(self.context.clock.time()).min(IDLE_WAKE),
+            Some(at) => at.since(self.environment.clock.time()).min(IDLE_WAKE),
         }
     }
 }

@@ -12,19 +12,19 @@ use everlog_engine::{
 
 use crate::shells::{
     barrier,
+    context::NodeContext,
     messages::{self, NodeMessage, NodeReply, misfit},
-    router::Router,
 };
 
 const SHARD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The states and histories of its subjects, open and closed: one replica, before compression.
-pub async fn stored_bytes(router: &Router, namespace_id: &str) -> Result<u64, Reject> {
+pub async fn stored_bytes(context: &NodeContext, namespace_id: &str) -> Result<u64, Reject> {
     let mut all = 0;
-    for shard in router.shards() {
+    for shard in context.router.shards() {
         let question = NodeMessage::StoredBytes { shard, namespace_id: namespace_id.to_owned() };
         let NodeReply::StoredBytes(bytes) =
-            messages::send_within(router, shard, question, SHARD_TIMEOUT).await?
+            messages::send_within(context, shard, question, SHARD_TIMEOUT).await?
         else {
             return Err(misfit());
         };
@@ -33,16 +33,16 @@ pub async fn stored_bytes(router: &Router, namespace_id: &str) -> Result<u64, Re
     Ok(all)
 }
 
-pub async fn stored_here(router: &Router, shard: u16, namespace_id: String) -> Result<u64, Reject> {
-    barrier::committed_here(router, shard).await?;
-    let router = router.clone();
+pub async fn stored_here(context: &NodeContext, shard: u16, namespace_id: String) -> Result<u64, Reject> {
+    barrier::committed_here(context, shard).await?;
+    let context = context.clone();
     let sum = tokio::task::spawn_blocking(move || {
-        let starts = router.register().slots(shard).iter().flat_map(|slot| {
+        let starts = context.register.slots(shard).iter().flat_map(|slot| {
             let starts = [Kind::Execution, Kind::Schedule]
                 .map(|kind| rows::namespace_start(*slot, kind, &namespace_id));
             starts.into_iter().chain(standalone::rows::namespace_starts(*slot, &namespace_id))
         });
-        let states = starts.flat_map(|start| router.tables().scan(start.clone(), rows::end_of(&start)));
+        let states = starts.flat_map(|start| context.tables.scan(start.clone(), rows::end_of(&start)));
         let size = |key: &[u8], state: &[u8]| {
             let run = rows::is_execution(key).then(|| Execution::decode(state).ok()).flatten();
             state.len() as u64 + run.map_or(0, |run| run.history_bytes.unsigned_abs())

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     api::backend::{Choice, WorkerPage, WorkerShutdown},
     shells::{
+        context::NodeContext,
         messages::{NodeMessage, NodeReply, send_to_within},
-        router::Router,
     },
 };
 
@@ -49,21 +49,21 @@ pub struct WorkersAsked {
     pub wanted: Wanted,
 }
 
-pub fn hear(router: &Router, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
-    let now = router.clock().time();
+pub fn hear(context: &NodeContext, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
+    let now = context.clock.time();
     for heartbeat in heartbeats {
-        router.workers().lock().hear(now, namespace_id, heartbeat);
+        context.workers.lock().hear(now, namespace_id, heartbeat);
     }
 }
 
 /// What this node has heard.
-pub fn part_here(router: &Router, asked: &WorkersAsked) -> Part {
-    router.workers().lock().part(router.clock().time(), &asked.namespace_id, &asked.wanted)
+pub fn part_here(context: &NodeContext, asked: &WorkersAsked) -> Part {
+    context.workers.lock().part(context.clock.time(), &asked.namespace_id, &asked.wanted)
 }
 
 /// A page of what all nodes have heard; `size` 0 means as many workers as a page may have.
 pub async fn list(
-    router: &Router,
+    context: &NodeContext,
     namespace_id: &str,
     choice: &Choice,
     after: Option<String>,
@@ -73,7 +73,7 @@ pub async fn list(
     let mut page = WorkerPage::default();
     let (mut bytes, mut after) = (0, after);
     loop {
-        let part = of_cluster(router, namespace_id, Wanted::After(after)).await;
+        let part = of_cluster(context, namespace_id, Wanted::After(after)).await;
         let last = part.words.last().map(|word| word.worker_instance_key.clone());
         for worker in part.words.iter().filter_map(worker::Word::heartbeat).filter(|w| choice.is_of(w)) {
             if page.workers.len() >= size || bytes >= PAGE_BYTES_MAX {
@@ -90,10 +90,10 @@ pub async fn list(
     }
 }
 
-pub async fn count(router: &Router, namespace_id: &str, choice: &Choice) -> i64 {
+pub async fn count(context: &NodeContext, namespace_id: &str, choice: &Choice) -> i64 {
     let (mut count, mut after) = (0, None);
     loop {
-        let part = of_cluster(router, namespace_id, Wanted::After(after)).await;
+        let part = of_cluster(context, namespace_id, Wanted::After(after)).await;
         let workers = part.words.iter().filter_map(worker::Word::heartbeat);
         count += workers.filter(|worker| choice.is_of(worker)).count() as i64;
         if part.is_last {
@@ -103,8 +103,12 @@ pub async fn count(router: &Router, namespace_id: &str, choice: &Choice) -> i64 
     }
 }
 
-pub async fn describe(router: &Router, namespace_id: &str, key: &str) -> Result<WorkerHeartbeat, Reject> {
-    let part = of_cluster(router, namespace_id, Wanted::Only(key.to_owned())).await;
+pub async fn describe(
+    context: &NodeContext,
+    namespace_id: &str,
+    key: &str,
+) -> Result<WorkerHeartbeat, Reject> {
+    let part = of_cluster(context, namespace_id, Wanted::Only(key.to_owned())).await;
     if !part.is_known {
         // The real server's words for a namespace from which no worker was ever heard.
         return Err(Reject::NamespaceNotFound { namespace: namespace_id.to_owned() });
@@ -115,25 +119,25 @@ pub async fn describe(router: &Router, namespace_id: &str, key: &str) -> Result<
 
 /// Tells all nodes that a worker stops: its queues may live anywhere, and may move while its last polls are on
 /// their way. On a node that does not hear of it, the polls end when their time is up.
-pub async fn shut_down(router: &Router, worker: WorkerShutdown) {
-    let nodes = router.peers().known().into_iter().map(|(node, _)| node).chain([router.me()]);
+pub async fn shut_down(context: &NodeContext, worker: WorkerShutdown) {
+    let nodes = context.peers.known().into_iter().map(|(node, _)| node).chain([context.me]);
     let tell =
-        |node| send_to_within(router, node, NodeMessage::ShutDownWorker(worker.clone()), ANSWER_TIMEOUT);
+        |node| send_to_within(context, node, NodeMessage::ShutDownWorker(worker.clone()), ANSWER_TIMEOUT);
     futures::future::join_all(nodes.map(tell)).await;
 }
 
-async fn of_cluster(router: &Router, namespace_id: &str, wanted: Wanted) -> Part {
+async fn of_cluster(context: &NodeContext, namespace_id: &str, wanted: Wanted) -> Part {
     let asked = WorkersAsked { namespace_id: namespace_id.to_owned(), wanted };
-    let others = router.peers().known().into_iter().map(|(node, _)| {
+    let others = context.peers.known().into_iter().map(|(node, _)| {
         let asked = asked.clone();
         async move {
-            match send_to_within(router, node, NodeMessage::Workers(asked), ANSWER_TIMEOUT).await {
+            match send_to_within(context, node, NodeMessage::Workers(asked), ANSWER_TIMEOUT).await {
                 Ok(NodeReply::Workers(part)) => Some(part),
                 Ok(_) | Err(_) => None,
             }
         }
     });
     let mut parts: Vec<Part> = futures::future::join_all(others).await.into_iter().flatten().collect();
-    parts.push(part_here(router, &asked));
+    parts.push(part_here(context, &asked));
     worker::merge(parts)
 }

@@ -16,7 +16,7 @@ use super::{
     READER_PATIENCE,
     file::{End, EntryKey},
 };
-use crate::shells::{machine, router::Router};
+use crate::shells::{context::NodeContext, machine};
 
 /// A page ends with the record that crosses this.
 const PAGE_BYTES: usize = 1 << 20;
@@ -62,58 +62,60 @@ pub enum Cursor {
 #[derive(Default)]
 pub(super) struct Pins(Mutex<BTreeMap<u64, (Arc<View>, Instant)>>);
 
-fn pins(router: &Router) -> MutexGuard<'_, BTreeMap<u64, (Arc<View>, Instant)>> {
-    router.backups().pins.0.lock().unwrap_or_else(PoisonError::into_inner)
+fn pins(context: &NodeContext) -> MutexGuard<'_, BTreeMap<u64, (Arc<View>, Instant)>> {
+    context.backups.pins.0.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub async fn answer(router: &Router, request: SourceRequest) -> Result<SourceReply, Reject> {
+pub async fn answer(context: &NodeContext, request: SourceRequest) -> Result<SourceReply, Reject> {
     match request {
-        SourceRequest::Pin { id, since } => pin(router, id, &since).await,
+        SourceRequest::Pin { id, since } => pin(context, id, &since).await,
         SourceRequest::Read { id, shard, from } => {
-            read(router, id, shard, from).await.map_err(|error| Reject::Unavailable(format!("{error:#}")))
+            read(context, id, shard, from).await.map_err(|error| Reject::Unavailable(format!("{error:#}")))
         }
         SourceRequest::Unpin { id } => {
-            pins(router).remove(&id);
+            pins(context).remove(&id);
             Ok(SourceReply::Unpinned)
         }
     }
 }
 
-async fn pin(router: &Router, id: u64, since: &[End]) -> Result<SourceReply, Reject> {
-    let (view, mut shards) = (Arc::new(router.tables().pin()), BTreeMap::new());
-    for (shard, index) in router.shards().filter_map(|shard| Some((shard, view.applied(shard.into())?))) {
+async fn pin(context: &NodeContext, id: u64, since: &[End]) -> Result<SourceReply, Reject> {
+    let (view, mut shards) = (Arc::new(context.tables.pin()), BTreeMap::new());
+    for (shard, index) in
+        context.router.shards().filter_map(|shard| Some((shard, view.applied(shard.into())?)))
+    {
         let mut continues = false;
         if let Some(since) = since.get(usize::from(shard)) {
             // A single node that was put back to an old copy has other entries at the same indexes.
             // Without a hash, only a shard that has not moved is known to be the same.
             let is_same = since.index == index && since.hash.is_none()
-                || hash(router, shard, since.index)
+                || hash(context, shard, since.index)
                     .await
                     .map_or(since.index == index, |is| since.hash == Some(is));
             continues =
-                is_same && (router.group(shard)?.status().purged_index..=index).contains(&since.index);
+                is_same && (context.group(shard)?.status().purged_index..=index).contains(&since.index);
         }
-        shards.insert(shard, (End { index, hash: hash(router, shard, index).await }, continues));
+        shards.insert(shard, (End { index, hash: hash(context, shard, index).await }, continues));
     }
-    pins(router).insert(id, (view, Instant::now()));
-    tokio::spawn(unpin_when_idle(router.clone(), id));
-    Ok(SourceReply::Pinned { shards, feature_level: router.cluster().borrow().feature_level })
+    pins(context).insert(id, (view, Instant::now()));
+    tokio::spawn(unpin_when_idle(context.clone(), id));
+    Ok(SourceReply::Pinned { shards, feature_level: context.cluster.borrow().feature_level })
 }
 
-async fn hash(router: &Router, shard: u16, index: u64) -> Option<u64> {
-    let (term, bytes) = router.groups().store().entry(shard.into(), index).await.ok()?;
+async fn hash(context: &NodeContext, shard: u16, index: u64) -> Option<u64> {
+    let (term, bytes) = context.groups.store().entry(shard.into(), index).await.ok()?;
     Some(xxh3_64_with_seed(&bytes.unwrap_or_default(), term))
 }
 
-async fn unpin_when_idle(router: Router, id: u64) {
-    while pins(&router).get(&id).is_some_and(|(_, used)| used.elapsed() < READER_PATIENCE) {
+async fn unpin_when_idle(context: NodeContext, id: u64) {
+    while pins(&context).get(&id).is_some_and(|(_, used)| used.elapsed() < READER_PATIENCE) {
         tokio::time::sleep(READER_PATIENCE / 10).await;
     }
-    pins(&router).remove(&id);
+    pins(&context).remove(&id);
 }
 
-async fn read(router: &Router, id: u64, shard: u16, from: Cursor) -> anyhow::Result<SourceReply> {
-    let view = pins(router).get_mut(&id).map(|(view, used)| {
+async fn read(context: &NodeContext, id: u64, shard: u16, from: Cursor) -> anyhow::Result<SourceReply> {
+    let view = pins(context).get_mut(&id).map(|(view, used)| {
         *used = Instant::now();
         view.clone()
     });
@@ -121,22 +123,22 @@ async fn read(router: &Router, id: u64, shard: u16, from: Cursor) -> anyhow::Res
         view.ok_or_else(|| anyhow::anyhow!("the node has restarted, or the backup is read too slowly"))?;
     match from {
         Cursor::Entry(first) => {
-            entries(router, shard, first, view.applied(shard.into()).unwrap_or_default()).await
+            entries(context, shard, first, view.applied(shard.into()).unwrap_or_default()).await
         }
         Cursor::Row(first) => {
-            let ranges = machine::ranges(router.register(), shard);
+            let ranges = machine::ranges(&context.register, shard);
             spawn_blocking(move || rows(&view, ranges, &first)).await?
         }
     }
 }
 
-async fn entries(router: &Router, shard: u16, first: u64, last: u64) -> anyhow::Result<SourceReply> {
+async fn entries(context: &NodeContext, shard: u16, first: u64, last: u64) -> anyhow::Result<SourceReply> {
     let (mut records, mut bytes) = (Vec::new(), 0);
     for index in first..=last {
         if bytes >= PAGE_BYTES {
             return Ok(SourceReply::Page { records, next: Some(Cursor::Entry(index)) });
         }
-        let entry = router.groups().store().entry(shard.into(), index).await;
+        let entry = context.groups.store().entry(shard.into(), index).await;
         if let (term, Some(entry)) =
             anyhow::Context::context(entry, "an entry has left the log meanwhile; try again")?
         {

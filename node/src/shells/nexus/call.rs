@@ -36,7 +36,7 @@ use crate::{
         backend::NexusAnswered,
         nexus::{failure, written_link},
     },
-    shells::{cluster, router::Router},
+    shells::{cluster, context::NodeContext},
 };
 
 /// How the server calls itself to handlers.
@@ -49,19 +49,19 @@ const LASTING_ERRORS: [&str; 6] =
 
 /// Makes a call and tells what came of it. Its caller's state decides what follows.
 pub async fn make(
-    router: &Router,
+    context: &NodeContext,
     external: &External,
     limits: &Limits,
     message: &Message,
     call: &Call,
 ) -> Outcome {
-    let mut cluster = router.cluster().borrow().clone();
+    let mut cluster = context.cluster.borrow().clone();
     if cluster.endpoint(&call.endpoint_id, &call.endpoint).is_none() {
         // It is final that there is none, so this node must not just be late to hear of it.
-        if cluster::refresh(router).await.is_err() {
+        if cluster::refresh(context).await.is_err() {
             return handler_error("UPSTREAM_TIMEOUT", "upstream timeout");
         }
-        cluster = router.cluster().borrow().clone();
+        cluster = context.cluster.borrow().clone();
     }
     let Some(endpoint) = cluster.endpoint(&call.endpoint_id, &call.endpoint).cloned() else {
         return handler_error("NOT_FOUND", "endpoint not registered");
@@ -70,7 +70,7 @@ pub async fn make(
         // The real server finds no path for it.
         return handler_error("NOT_FOUND", "not found");
     }
-    let now = router.clock().time();
+    let now = context.clock.time();
     let mut within = REQUEST_TIMEOUT;
     if let Some((deadline, kind)) = call.deadline {
         within = within.min(deadline.since(now));
@@ -82,7 +82,7 @@ pub async fn make(
             return Outcome::TooLate(kind);
         }
     }
-    let request = request(router, message, call, &endpoint.spec.name, within);
+    let request = request(context, message, call, &endpoint.spec.name, within);
     match &endpoint.spec.target {
         EndpointTarget::Worker { namespace_id, queue } => {
             let task = NexusDispatch {
@@ -91,7 +91,7 @@ pub async fn make(
                 request: Proto(request),
                 within: within.saturating_sub(WAY_MARGIN).max(within / 2),
             };
-            outcome(&call.what, dispatch(router, task).await, limits.blob_bytes_max)
+            outcome(&call.what, dispatch(context, task).await, limits.blob_bytes_max)
         }
         EndpointTarget::External { url } => {
             Box::pin(external.call(url, message, &call.what, request, within, limits.blob_bytes_max)).await
@@ -99,8 +99,14 @@ pub async fn make(
     }
 }
 
-fn request(router: &Router, message: &Message, call: &Call, endpoint: &str, within: Duration) -> Request {
-    let (now, signer) = (router.clock().time(), Signer::of(&router.cluster().borrow()));
+fn request(
+    context: &NodeContext,
+    message: &Message,
+    call: &Call,
+    endpoint: &str,
+    within: Duration,
+) -> Request {
+    let (now, signer) = (context.clock.time(), Signer::of(&context.cluster.borrow()));
     let mut header: HashMap<String, String> = call.header.clone().into_iter().collect();
     header.insert("user-agent".into(), USER_AGENT.into());
     header.insert("request-timeout".into(), written(within));
