@@ -45,7 +45,7 @@ pub async fn anywhere(context: &NodeContext, workflow: &WorkflowKey, ask: &Ask) 
 }
 
 /// Asks a workflow whose shard this node leads.
-pub async fn here(context: &NodeContext, workflow: &WorkflowKey, ask: &Ask) -> Asked {
+pub async fn ask_workflow(context: &NodeContext, workflow: &WorkflowKey, ask: &Ask) -> Asked {
     let answer = context.call((workflow.clone(), ask.request(&workflow.workflow_id))).await;
     let event = match &answer {
         Ok(Reply::State(state)) if !state.execution.is_running() => {

@@ -236,7 +236,7 @@ async fn once(context: &NodeContext, work: &Work) -> Result<(), Reject> {
 }
 
 /// Operates on a workflow whose shard this node leads.
-pub async fn here(context: &NodeContext, work: &Work) -> Result<(), Reject> {
+pub async fn operate_on_workflow(context: &NodeContext, work: &Work) -> Result<(), Reject> {
     let Some(request) = work.ask() else {
         return Err(Reject::InvalidArgument("the operation is not one on workflows".into()));
     };

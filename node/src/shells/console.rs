@@ -39,7 +39,7 @@ pub struct NodeOverview {
 }
 
 impl NodeOverview {
-    pub fn here(context: &NodeContext) -> NodeOverview {
+    pub fn collect(context: &NodeContext) -> NodeOverview {
         NodeOverview {
             backup: context.backups.status().clone(),
             without_workers: context.work_metrics.without_workers().clone(),

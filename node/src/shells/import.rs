@@ -66,7 +66,7 @@ pub async fn anywhere(context: &NodeContext, run: ImportedRun) -> Result<NodeRep
 }
 
 /// The same, as the leader of the run's shard.
-pub async fn here(
+pub async fn import_run(
     context: &NodeContext,
     run: ImportedRun,
     attempt: Option<Box<Attempt>>,

@@ -67,7 +67,7 @@ async fn once(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
 }
 
 /// A request to a queue whose home is here.
-pub async fn here(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
+pub async fn dispatch_to_queue(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
     match context.queues() {
         Some(queues) => queues.dispatch_nexus(dispatch).await,
         None => NexusAnswered::Moved,

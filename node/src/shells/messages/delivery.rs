@@ -169,7 +169,9 @@ pub fn answer(context: &NodeContext, message: NodeMessage) -> BoxFuture<'_, Node
                 Ok(rows) => NodeReply::History(rows),
                 Err(reject) => NodeReply::Reject(reject),
             },
-            NodeMessage::Ask { workflow, ask } => NodeReply::Asked(ask::here(context, &workflow, &ask).await),
+            NodeMessage::Ask { workflow, ask } => {
+                NodeReply::Asked(ask::ask_workflow(context, &workflow, &ask).await)
+            }
             NodeMessage::ApiKeys(change) => {
                 cluster::api_keys(context, change).await.map_or_else(NodeReply::Reject, NodeReply::ApiKeys)
             }
@@ -187,7 +189,7 @@ pub fn answer(context: &NodeContext, message: NodeMessage) -> BoxFuture<'_, Node
                 import::anywhere(context, run).await.unwrap_or_else(NodeReply::Reject)
             }
             NodeMessage::ImportHere { run, attempt } => {
-                import::here(context, run, attempt).await.unwrap_or_else(NodeReply::Reject)
+                import::import_run(context, run, attempt).await.unwrap_or_else(NodeReply::Reject)
             }
             NodeMessage::Record(acts) => audit::write(context, cluster::CLUSTER_SHARD, acts, Vec::new())
                 .await
@@ -198,7 +200,7 @@ pub fn answer(context: &NodeContext, message: NodeMessage) -> BoxFuture<'_, Node
                     Err(reject) => NodeReply::Reject(reject),
                 }
             }
-            NodeMessage::Work(work) => match batches::here(context, &work).await {
+            NodeMessage::Work(work) => match batches::operate_on_workflow(context, &work).await {
                 Ok(()) => NodeReply::Done,
                 Err(reject) => NodeReply::Reject(reject),
             },
@@ -251,11 +253,13 @@ pub fn answer(context: &NodeContext, message: NodeMessage) -> BoxFuture<'_, Node
                 NodeReply::Done
             }
             NodeMessage::Workers(asked) => NodeReply::Workers(workers::part_here(context, &asked)),
-            NodeMessage::Nexus(dispatch) => NodeReply::Nexus(nexus::here(context, dispatch).await),
+            NodeMessage::Nexus(dispatch) => {
+                NodeReply::Nexus(nexus::dispatch_to_queue(context, dispatch).await)
+            }
             NodeMessage::Backup(asked) => {
                 backup::source::answer(context, asked).await.map_or_else(NodeReply::Reject, NodeReply::Backup)
             }
-            NodeMessage::Overview => NodeReply::Overview(console::NodeOverview::here(context)),
+            NodeMessage::Overview => NodeReply::Overview(console::NodeOverview::collect(context)),
         }
     }
     .boxed()
