@@ -5,7 +5,7 @@
 //!
 //! This is such a test:
 //!
-#![doc = concat!("```no_run\n", include_str!("../tests/guide/subscription.rs"), "```")]
+#![doc = concat!("```no_run\n", include_str!("../tests/stories/guide/subscription.rs"), "```")]
 //!
 //! At its end a test replays the history of every workflow that ran, up to each of its tasks. So a workflow that
 //! depends on a clock, on chance or on the order of a hash map fails its first test, with the line. A test that waits

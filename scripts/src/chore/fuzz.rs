@@ -26,7 +26,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         }
     }
     let server = tools::server_binary(workspace, Build::Checked)?;
-    let mut command = workspace.cargo(["test", "--workspace", "--test", "fuzz", "--", "--nocapture"]);
+    let mut command =
+        workspace.cargo(["test", "--workspace", "--test", "cluster", "--", "fuzz::", "--nocapture"]);
     command.env("EVERLOG_FUZZ_SECONDS", seconds).env("EVERLOG_FUZZ_SEED", seed);
     cargo_test("fuzz", command.env("EVERLOG_BIN", server).env("RUST_LIB_BACKTRACE", "0"))
 }

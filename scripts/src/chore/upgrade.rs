@@ -18,6 +18,7 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let next = server.with_file_name("everlog-next");
     std::fs::rename(&server, &next)?;
     let server = tools::server_binary(workspace, Build::Checked)?;
-    let mut command = workspace.cargo(["test", "--workspace", "--test", "bad_days", "--", "--show-output"]);
+    let mut command =
+        workspace.cargo(["test", "--workspace", "--test", "cluster", "--", "bad_days::", "--show-output"]);
     cargo_test("upgrade", command.env("EVERLOG_BIN", server).env("EVERLOG_NEXT_BIN", next))
 }

@@ -2,6 +2,7 @@
 
 mod cache;
 mod cluster;
+mod guide;
 mod locals;
 mod neighbours;
 mod operations;

@@ -13,7 +13,7 @@ use everlog_cluster_tests::{
 
 const WORKFLOWS: u64 = 12;
 const PATIENCE: Duration = Duration::from_secs(60);
-const ALERTS: &str = include_str!("../../../docs/alerts.yml");
+const ALERTS: &str = include_str!("../../../../docs/alerts.yml");
 /// A figure that appears with the first fault, and a label.
 const ABSENT: [&str; 2] = ["service_errors", "service_name"];
 

@@ -3,7 +3,7 @@
 #[test]
 fn the_readme_quotes_the_example() {
     let readme = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md"));
-    let example = include_str!("../examples/hello.rs");
+    let example = include_str!("../../examples/hello.rs");
     let code: String = example.lines().skip_while(|line| line.starts_with("//!") || line.is_empty()).fold(
         String::new(),
         |mut code, line| {

@@ -135,7 +135,7 @@ struct WorkerProcess(Child);
 impl WorkerProcess {
     fn start(queue: &str, ledger: &Path) -> Self {
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["killed::worker_process", "--exact", "--ignored", "--nocapture"])
+            .args(["server::killed::worker_process", "--exact", "--ignored", "--nocapture"])
             .env(QUEUE, queue)
             .env(LEDGER, ledger)
             .stdout(Stdio::null())

@@ -1,6 +1,6 @@
 //! Histories that were recorded on a real server still replay.
 //!
-//! `histories/subscription.json` is what `temporal workflow show --output json` printed for a run of the
+//! `tests/histories/subscription.json` is what `temporal workflow show --output json` printed for a run of the
 //! workflow below (the one of `examples/subscription.rs`) on Temporal's development server.
 
 use everlog_client::Replayer;
