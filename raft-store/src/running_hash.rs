@@ -27,11 +27,11 @@ pub struct SpanHash {
 /// The latest hashes of a group. A cheap handle.
 #[derive(Clone, Debug, Default)]
 pub struct RunningHash {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Spans>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Spans {
     /// Only if it was followed from its first entry on.
     current: Option<SpanHash>,
     /// Oldest first.
@@ -39,7 +39,7 @@ struct State {
 }
 
 impl RunningHash {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Spans> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -38,10 +38,10 @@ pub(crate) struct SnapshotMetrics {
 /// A group's rows at one index.
 #[derive(Clone)]
 pub struct SnapshotData {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SnapshotContent>>,
 }
 
-enum State {
+enum SnapshotContent {
     /// Nobody was meant to read it.
     Unreadable,
     Hollow,
@@ -61,35 +61,35 @@ pub(crate) struct Source {
 
 impl SnapshotData {
     pub(crate) fn unreadable() -> SnapshotData {
-        SnapshotData::with(State::Unreadable)
+        SnapshotData::with(SnapshotContent::Unreadable)
     }
 
     /// A snapshot without the rows, for a node that is no member of the group. It removes the rows that the node has.
     /// Entries write none until a whole snapshot is installed.
     pub fn hollow() -> SnapshotData {
-        SnapshotData::with(State::Hollow)
+        SnapshotData::with(SnapshotContent::Hollow)
     }
 
     pub(crate) fn is_hollow(&self) -> bool {
-        matches!(*self.lock(), State::Hollow)
+        matches!(*self.lock(), SnapshotContent::Hollow)
     }
 
     pub(crate) fn pinned(source: Source) -> SnapshotData {
-        SnapshotData::with(State::Pinned(source))
+        SnapshotData::with(SnapshotContent::Pinned(source))
     }
 
-    fn with(state: State) -> SnapshotData {
+    fn with(state: SnapshotContent) -> SnapshotData {
         SnapshotData { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, SnapshotContent> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The file's bytes in order, for sending. The first of them takes as long as the rows take to write:
     /// read this on a thread that may block.
     pub fn chunks(&self) -> io::Result<impl Iterator<Item = io::Result<Bytes>> + Send + use<>> {
-        if let State::Unreadable | State::Hollow = *self.lock() {
+        if let SnapshotContent::Unreadable | SnapshotContent::Hollow = *self.lock() {
             return Err(unreadable());
         }
         let mut data = Some(self.clone());
@@ -122,21 +122,23 @@ impl SnapshotData {
     /// The rows as a file: written now, if they are not yet.
     fn file(&self) -> io::Result<Arc<NewFile>> {
         let mut state = self.lock();
-        let source = match std::mem::replace(&mut *state, State::Unreadable) {
-            State::Pinned(source) => source,
+        let source = match std::mem::replace(&mut *state, SnapshotContent::Unreadable) {
+            SnapshotContent::Pinned(source) => source,
             other => {
                 *state = other;
                 return match &*state {
-                    State::File(file) => Ok(file.clone()),
-                    State::Failed(why) => Err(io::Error::other(why.clone())),
-                    State::Unreadable | State::Pinned(_) | State::Hollow => Err(unreadable()),
+                    SnapshotContent::File(file) => Ok(file.clone()),
+                    SnapshotContent::Failed(why) => Err(io::Error::other(why.clone())),
+                    SnapshotContent::Unreadable | SnapshotContent::Pinned(_) | SnapshotContent::Hollow => {
+                        Err(unreadable())
+                    }
                 };
             }
         };
         let written = source.write();
         *state = match &written {
-            Ok(file) => State::File(file.clone()),
-            Err(error) => State::Failed(error.to_string()),
+            Ok(file) => SnapshotContent::File(file.clone()),
+            Err(error) => SnapshotContent::Failed(error.to_string()),
         };
         written
     }
@@ -149,11 +151,11 @@ fn unreadable() -> io::Error {
 impl fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match &*self.lock() {
-            State::Unreadable => "SnapshotData(unreadable)",
-            State::Hollow => "SnapshotData(hollow)",
-            State::Pinned(_) => "SnapshotData(pinned)",
-            State::File(_) => "SnapshotData(file)",
-            State::Failed(_) => "SnapshotData(failed)",
+            SnapshotContent::Unreadable => "SnapshotData(unreadable)",
+            SnapshotContent::Hollow => "SnapshotData(hollow)",
+            SnapshotContent::Pinned(_) => "SnapshotData(pinned)",
+            SnapshotContent::File(_) => "SnapshotData(file)",
+            SnapshotContent::Failed(_) => "SnapshotData(failed)",
         })
     }
 }
@@ -194,7 +196,7 @@ impl SnapshotWriter {
     pub fn finish(self) -> io::Result<SnapshotData> {
         let table = self.file.open()?;
         (0..table.blocks()).try_for_each(|block| table.block(block).map(drop))?;
-        Ok(SnapshotData::with(State::File(Arc::new(self.file))))
+        Ok(SnapshotData::with(SnapshotContent::File(Arc::new(self.file))))
     }
 }
 

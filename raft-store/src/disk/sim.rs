@@ -24,10 +24,10 @@ const HANGING_LOOK_EVERY: Duration = Duration::from_micros(200);
 /// A handle to a simulated disk.
 #[derive(Clone)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<FileSystem>>,
 }
 
-struct State {
+struct FileSystem {
     random: StdRng,
     files: BTreeMap<u64, File>,
     next_file: u64,
@@ -73,7 +73,7 @@ impl SimDisk {
 
     fn with(random: StdRng, files: BTreeMap<u64, File>, names: BTreeMap<String, u64>) -> SimDisk {
         let next_file = files.keys().next_back().map_or(1, |last| last + 1);
-        let state = State {
+        let state = FileSystem {
             random,
             files,
             next_file,
@@ -93,7 +93,7 @@ impl SimDisk {
         SimDisk { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, FileSystem> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -219,7 +219,7 @@ impl SimDisk {
     }
 }
 
-impl State {
+impl FileSystem {
     fn tick(&mut self) -> io::Result<()> {
         self.operations += 1;
         if self.cut_at.is_some_and(|cut_at| self.operations >= cut_at) {

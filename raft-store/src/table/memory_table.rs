@@ -17,11 +17,11 @@ use crate::{Error, disk::sim::SimDisk};
 #[derive(Clone)]
 pub struct MemoryTable {
     disk: SimDisk,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<StoredRows>>,
 }
 
 #[derive(Default)]
-struct State {
+struct StoredRows {
     rows: BTreeMap<Vec<u8>, Bytes>,
     durable: BTreeMap<Vec<u8>, Bytes>,
     unflushed: Vec<Row>,
@@ -45,11 +45,11 @@ impl MemoryTable {
                 None => rows.remove(&key),
             };
         }
-        let state = State { durable: rows.clone(), rows, unflushed: Vec::new() };
+        let state = StoredRows { durable: rows.clone(), rows, unflushed: Vec::new() };
         MemoryTable { disk: disk.clone(), state: Arc::new(Mutex::new(state)) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, StoredRows> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

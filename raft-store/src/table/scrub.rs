@@ -73,10 +73,10 @@ fn read_piece(
 
 /// What the table must hold, and how much of it was looked at.
 pub(crate) struct Scrubber {
-    state: Mutex<State>,
+    state: Mutex<Expectation>,
 }
 
-struct State {
+struct Expectation {
     /// Of the last checkpoint.
     number: u64,
     expected: Checksum,
@@ -99,7 +99,7 @@ impl Progress {
 /// What is stored: number, rows, hash, and whether rows are known to be lost.
 type Stored = (u64, u64, u64, bool);
 
-impl State {
+impl Expectation {
     fn write(&self, base: &dyn OrderedTable) -> Result<(), Error> {
         let stored: Stored = (self.number, self.expected.rows, self.expected.hash, self.is_lost);
         let encoded = codec::encode(&stored).map_err(|error| Error::Tables(error.to_string()))?;
@@ -120,10 +120,10 @@ impl Scrubber {
             )));
         }
         let (expected, progress) = (Checksum { rows, hash }, Some(Progress::new()));
-        Ok(Scrubber { state: Mutex::new(State { number, expected, is_lost, progress }) })
+        Ok(Scrubber { state: Mutex::new(Expectation { number, expected, is_lost, progress }) })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Expectation> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -517,8 +517,8 @@ fn a_folder_is_used_by_one_store_at_a_time() {
     let world = World::new(1);
     let store = world.open().expect("it opens");
     assert!(matches!(world.open().err(), Some(Error::Locked(_))));
-    assert!(store.group(1, Arc::new(super::support::Folding)).is_ok());
-    let again = store.group(1, Arc::new(super::support::Folding)).err();
+    assert!(store.group(1, Arc::new(super::support::TestMachine)).is_ok());
+    let again = store.group(1, Arc::new(super::support::TestMachine)).err();
     assert!(matches!(again, Some(Error::GroupOpen(1))));
 }
 

@@ -248,7 +248,10 @@ fn a_group_that_lost_its_rows_is_refused() {
             world.disk.replace(&format!("sorted/{name}"), None);
         }
         let store = world.open().expect("it opens");
-        assert!(matches!(store.group(3, Arc::new(super::support::Folding)).err(), Some(Error::RowsLost(_))));
+        assert!(matches!(
+            store.group(3, Arc::new(super::support::TestMachine)).err(),
+            Some(Error::RowsLost(_))
+        ));
     });
 }
 

@@ -7,7 +7,7 @@ use openraft::{
     testing::log::{StoreBuilder, Suite},
 };
 
-use super::support::{Folding, World, options, run};
+use super::support::{TestMachine, World, options, run};
 use crate::{LogStore, StateMachine, Store, Types};
 
 struct OnFiles;
@@ -18,7 +18,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, (Store, tempfile::TempDir)> for
     ) -> Result<((Store, tempfile::TempDir), LogStore, StateMachine), StorageError<Types>> {
         let folder = tempfile::tempdir().expect("a folder");
         let store = Store::open(folder.path(), options()).expect("it opens");
-        let (log, state) = store.group(7, Arc::new(Folding)).expect("a group");
+        let (log, state) = store.group(7, Arc::new(TestMachine)).expect("a group");
         Ok(((store, folder), log, state))
     }
 }
@@ -28,7 +28,7 @@ struct Simulated;
 impl StoreBuilder<Types, LogStore, StateMachine, Store> for Simulated {
     async fn build(&self) -> Result<(Store, LogStore, StateMachine), StorageError<Types>> {
         let store = World::new(1).open().expect("it opens");
-        let (log, state) = store.group(7, Arc::new(Folding)).expect("a group");
+        let (log, state) = store.group(7, Arc::new(TestMachine)).expect("a group");
         Ok((store, log, state))
     }
 }

@@ -99,7 +99,7 @@ impl World {
 /// Folds each entry into rows that depend on all entries before it, so that applying one twice, not at all
 /// or out of order is seen.
 #[derive(Clone, Default)]
-pub(crate) struct Folding;
+pub(crate) struct TestMachine;
 
 /// What an entry is folded into: the store's rows, or those of a model.
 pub(crate) trait Rows {
@@ -181,7 +181,7 @@ pub(crate) fn key(group: u64, name: &str) -> Vec<u8> {
     [prefix(group), name.as_bytes().to_vec()].concat()
 }
 
-impl Machine for Folding {
+impl Machine for TestMachine {
     fn apply(&self, group: u64, index: u64, _term: u64, payload: &Payload, batch: &mut Batch) -> Bytes {
         fold(batch, group, index, &payload.bytes)
     }
@@ -200,7 +200,7 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn open(store: &Store, number: u64) -> Result<Group, Error> {
-        let (log, state) = store.group(number, Arc::new(Folding))?;
+        let (log, state) = store.group(number, Arc::new(TestMachine))?;
         Ok(Group { number, log, state })
     }
 

@@ -16,7 +16,7 @@ use openraft::storage::RaftStateMachine;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::support::{
-    Folding, Group, Model, World, entry, folded, options, options_to_settle, payload, rows, run, settled,
+    Group, Model, TestMachine, World, entry, folded, options, options_to_settle, payload, rows, run, settled,
 };
 use crate::{
     Batch, Deferred, Error, KeyRange, Machine, Payload, StateMachine, Store, Value,
@@ -574,7 +574,7 @@ fn sled_and_the_log_together_lead_to_the_same_rows_after_a_kill() {
         store.close().expect("it closes");
         drop((group, store));
         let store = Store::open(folder.path(), options()).expect("it opens");
-        let (_, mut state) = store.group(3, Arc::new(Folding)).expect("a group");
+        let (_, mut state) = store.group(3, Arc::new(TestMachine)).expect("a group");
         assert_eq!(state.applied_state().await.expect("known").0.map(|id| id.index), Some(199));
         assert_eq!(rows(&store, 3), expected);
     });

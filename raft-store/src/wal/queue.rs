@@ -82,7 +82,7 @@ impl From<&io::Error> for Refusal {
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    state: Mutex<State>,
+    state: Mutex<Inbox>,
     filled: Condvar,
     /// Woken when the writer has taken what waited.
     taken: Notify,
@@ -91,7 +91,7 @@ pub(crate) struct Queue {
 }
 
 #[derive(Default)]
-struct State {
+struct Inbox {
     waiting: Waiting,
     writer_sleeps: bool,
     /// The writer goes on when so many bytes wait.
@@ -106,7 +106,7 @@ impl Queue {
         Queue { bytes_max, ..Queue::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Inbox> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -198,7 +198,7 @@ impl Queue {
 /// Records on their way into the queue. Nobody else's come in between, and none stay that are not submitted.
 pub(crate) struct Batch<'a> {
     queue: &'a Queue,
-    state: MutexGuard<'a, State>,
+    state: MutexGuard<'a, Inbox>,
     at: usize,
     count: u64,
     is_submitted: bool,

@@ -21,11 +21,11 @@ use crate::disk::{self, Disk};
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Spares {
-    state: Mutex<State>,
+    state: Mutex<Supply>,
     changed: Condvar,
 }
 
-struct State {
+struct Supply {
     ready: Option<Segment>,
     next: u64,
     is_wanted: bool,
@@ -41,7 +41,7 @@ struct State {
     is_closing: bool,
 }
 
-impl State {
+impl Supply {
     fn has_work(&self) -> bool {
         self.is_wanted && self.failed.is_none()
     }
@@ -68,7 +68,7 @@ impl Spares {
     pub(crate) fn new(ready: Option<Segment>, next: u64) -> Spares {
         let (short, failed, is_wanted) = (None, None, false);
         let (is_patient, maker_died, is_closing) = (true, false, false);
-        let state = State {
+        let state = Supply {
             ready,
             next,
             is_wanted,
@@ -82,11 +82,11 @@ impl Spares {
         Spares { state: Mutex::new(state), changed: Condvar::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Supply> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+    fn wait<'a>(&self, state: MutexGuard<'a, Supply>) -> MutexGuard<'a, Supply> {
         self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -43,13 +43,13 @@ const APPEND_PATIENCE: u32 = 10;
 /// All members see the same network.
 #[derive(Clone, Default)]
 pub(super) struct Network {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Links>>,
     /// Something arrived, or the network is another.
     changed: Arc<Notify>,
 }
 
 #[derive(Default)]
-struct State {
+struct Links {
     members: BTreeMap<u64, (Raft, Arc<Store>)>,
     /// How often each has been started.
     starts: BTreeMap<u64, u64>,
