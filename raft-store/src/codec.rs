@@ -177,4 +177,16 @@ mod tests {
         assert_eq!(decode::<VoteOf<Types>>(&bodies[3]).expect("it decodes"), vote);
         assert_eq!(decode::<Option<LogIdOf<Types>>>(&bodies[4]).expect("it decodes"), Some(log_id));
     }
+
+    #[test]
+    fn an_encrypted_entry_of_old_is_read() {
+        let leader_id = openraft::impls::leader_id_adv::LeaderId { term: 3, node_id: 2 };
+        let log_id = LogIdOf::<Types> { leader_id, index: 9 };
+        let head = Head { group: 1, kind: Kind::Entry, term: 3, index: 9 };
+        let entry = EntryOf::<Types> { log_id, payload: EntryPayload::Normal(Payload::new("some bytes")) };
+        let (key, mut body) = (Some(Key([1; 32])), Vec::new());
+        encode_entry(&head, &entry, key, &mut body).expect("it encodes");
+        let golden = crate::tests::golden::read("encrypted-entry-1.bin", &body);
+        assert_eq!(decode_entry(&head, &golden, key).expect("it decodes"), entry);
+    }
 }

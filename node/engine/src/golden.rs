@@ -1,5 +1,7 @@
 //! A golden file for each form in which something of the engine is stored, or handed out to come back.
 
+use std::collections::BTreeSet;
+
 use everlog_proto::api::history::v1::WorkflowExecutionStartedEventAttributes;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -8,17 +10,24 @@ use crate::{
     base::{
         codec::{self, Proto},
         limits::Limits,
+        time::Time,
         token::TaskToken,
     },
     cluster::{self, decode_facts, encode_facts},
-    runs::{execution::Execution, nexus::callback::OperationRef, standalone::Standalone, todo::OwedRow},
+    runs::{
+        execution::Execution,
+        nexus::callback::OperationRef,
+        standalone::{self, Standalone, StandaloneRun},
+        todo::OwedRow,
+    },
     schedule::state::ScheduleState,
+    semaphore::{self, SemaphoreKey, rows::List},
     subject::{
-        apart::{Apart, Order},
+        apart::{self, Apart, Order},
         entry::Entry,
         event_log,
     },
-    testing::{MemoryTables, Sampler, Story, check_golden, golden_file},
+    testing::{MemoryTables, Sampler, Story, check_golden, check_golden_keys, golden_file},
     visibility::{PageToken, Row, index::Tally},
 };
 
@@ -50,7 +59,7 @@ golden! {
     rows_in_lists: Row = "list-row-1.bin";
     tallies: Tally = "tally-1.bin";
     what_rows_say_that_is_owed: OwedRow = "owed-row-1.bin";
-    slots_of_semaphores: crate::semaphore::Slot = "slot-1.bin";
+    slots_of_semaphores: semaphore::Slot = "slot-1.bin";
     task_tokens: TaskToken = "task-token-1.bin";
 }
 
@@ -103,6 +112,29 @@ fn tokens_of_operations() {
     let decode =
         |bytes: &[u8]| OperationRef::decode(std::str::from_utf8(bytes).expect("a text")).ok_or("no token");
     check_golden(path!("operation-token-1.bin"), Sampler::make::<OperationRef>, encode, decode);
+}
+
+/// Keys that the log below does not lead to. Deployments, event logs and the cluster check their own.
+#[test]
+fn keys_of_rows() {
+    let make = |sampler: &mut Sampler| -> Vec<Vec<u8>> {
+        let (run, at): (StandaloneRun, Time) = (sampler.make(), sampler.make());
+        let limit = SemaphoreKey::new("namespace", "limit");
+        let place = semaphore::rows::place(&sampler.make());
+        vec![
+            apart::row_key(&sampler.make()),
+            crate::base::audit::row_key(7, at),
+            semaphore::rows::key(&limit, List::Holding, &place),
+            semaphore::rows::key(&limit, List::Waiting, &place),
+            semaphore::rows::wake_key(&limit),
+            standalone::rows::current_key(&run.key()),
+            standalone::rows::state_key(&run),
+            standalone::rows::wake_key(at, &run),
+            standalone::rows::list_start(run.slot(), run.kind, "namespace"),
+        ]
+    };
+    let decode = |bytes: &[u8]| codec::decode::<Vec<Vec<u8>>>(0, 1, bytes);
+    check_golden(path!("row-keys-1.bin"), make, |keys| codec::encode(0, 1, keys), decode);
 }
 
 /// A bit of everything, so that the log has it.
@@ -159,10 +191,14 @@ fn an_old_log_leads_to_the_same_states() {
     };
     let log: Log = codec::decode(0, 1, &golden_file(path!("log-1.bin"), written)).expect("a log");
     let mut tables = MemoryTables::default();
+    let mut keys = BTreeSet::new();
     for entry in &log.entries {
         tables.apply(&Entry::decode(entry).expect("an entry")).expect("it applies");
+        keys.extend(tables.rows().keys().cloned());
     }
     let states: Vec<Execution> =
         log.executions.iter().map(|state| Execution::decode(state).expect("a state")).collect();
     assert!(states.len() > 3 && tables.executions() == states, "the fold of old facts has changed");
+    // Whoever has the log written anew deletes this file too.
+    check_golden_keys(path!("log-keys-1.bin"), keys);
 }

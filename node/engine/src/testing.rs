@@ -11,7 +11,7 @@ mod story;
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
 pub use self::{
-    golden::{check_golden, golden_file},
+    golden::{check_golden, check_golden_keys, golden_file},
     sample::Sampler,
     story::{Story, check, check_with},
 };

@@ -104,4 +104,20 @@ mod tests {
             assert!(expected == found, "step {step}");
         }
     }
+
+    #[test]
+    fn encrypted_pages_of_old_are_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = OsDisk::open(folder.path()).unwrap();
+        let open = |name: &str| EncryptedFile { file: disk.open(name).unwrap(), key: Key([1; 32]) };
+        // A whole page and a short one.
+        let content: Vec<u8> = (0..5_000u32).map(|at| (at % 251) as u8).collect();
+        open("new").write_at(0, &content).unwrap();
+        let written = std::fs::read(folder.path().join("new")).unwrap();
+        let golden = crate::tests::golden::read("encrypted-pages-1.bin", &written);
+        std::fs::write(folder.path().join("old"), golden).unwrap();
+        let mut found = vec![0; content.len()];
+        assert_eq!(open("old").read_at(0, &mut found).unwrap(), content.len());
+        assert!(found == content);
+    }
 }

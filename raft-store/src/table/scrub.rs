@@ -221,3 +221,57 @@ impl Scrubber {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, sync::Arc};
+
+    use bytes::Bytes;
+    use openraft::{
+        Membership,
+        type_config::alias::{LogIdOf, StoredMembershipOf},
+    };
+
+    use super::*;
+    use crate::{
+        disk::sim::SimDisk,
+        table::{Mark, checkpoint::read_marks, memory_table::MemoryTable},
+        types::{Member, Types},
+    };
+
+    /// A group's mark, a row of its machine and the checksum, each under its key.
+    #[test]
+    fn the_records_of_the_tables_are_what_they_were() {
+        let leader_id = openraft::impls::leader_id_adv::LeaderId { term: 3, node_id: 2 };
+        let applied = Some(LogIdOf::<Types> { leader_id, index: 9 });
+        let member = Member { peer_address: "peer:1".to_owned(), api_address: "api:2".to_owned() };
+        let nodes: BTreeMap<u64, Member> = [(2, member)].into();
+        let membership = Membership::new(vec![[2].into()], nodes).expect("a membership");
+        let membership = Arc::new(StoredMembershipOf::<Types>::new(applied, membership));
+        let mark = Mark { applied, membership, installed: Some(5), is_hollow: false };
+
+        let new = MemoryTable::new(&SimDisk::new(1));
+        let rows = [
+            (keys::applied(7), Some(mark.encode().expect("it encodes"))),
+            (keys::user(b"key"), Some(Bytes::from_static(b"value"))),
+        ];
+        new.write(&rows).expect("it writes");
+        let user = keys::all_user();
+        let checksum = Checksum::of_range(&new, &user.from, &user.to).expect("it reads");
+        Scrubber::open(&new).expect("it opens").settle(&new, 4, checksum).expect("it writes");
+        let written = new.range(&[], &[255], 10, false).expect("it reads");
+        let written: Vec<(Vec<u8>, Vec<u8>)> =
+            written.into_iter().map(|(key, value)| (key, value.to_vec())).collect();
+        let written = bincode::serialize(&written).expect("it encodes");
+        let golden = crate::tests::golden::check("table-records-1.bin", &written);
+
+        let old = MemoryTable::new(&SimDisk::new(1));
+        for (key, value) in bincode::deserialize::<Vec<(Vec<u8>, Vec<u8>)>>(&golden).expect("rows") {
+            old.write(&[(key, Some(Bytes::from(value)))]).expect("it writes");
+        }
+        assert_eq!(read_marks(&old).expect("they decode").get(&7), Some(&mark));
+        let scrubber = Scrubber::open(&old).expect("it opens");
+        assert_eq!(scrubber.last(), (4, checksum));
+        scrubber.opened(&old, false).expect("the rows have their checksum");
+    }
+}

@@ -593,4 +593,40 @@ mod tests {
         }
         assert!(refused > 0, "damage is noticed");
     }
+
+    /// Two pages, the note of their division, and a value in pieces.
+    #[test]
+    fn pages_and_pieces_of_old_are_read() {
+        /// The name of each tree, with its keys and values.
+        type Trees = Vec<(Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>)>;
+        fn trees(table: &SledTable) -> [&sled::Tree; 3] {
+            [&*table.db, &table.pieces, &table.redrawn]
+        }
+        let value = |key: u8| Bytes::from(vec![key; if key == 7 { 25_000 } else { 1_000 }]);
+        let rows: Vec<Row> = (0..20).map(|key| (vec![key], Some(value(key)))).collect();
+        let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+        let (new, old) = (open(folders[0].path()), open(folders[1].path()));
+        new.write(&rows).expect("it writes");
+        let mut written = Trees::new();
+        for tree in trees(&new) {
+            let pairs = tree.iter().map(|pair| pair.expect("it reads"));
+            written.push((
+                tree.name().to_vec(),
+                pairs.map(|(key, value)| (key.to_vec(), value.to_vec())).collect(),
+            ));
+        }
+        let golden =
+            crate::tests::golden::read("sled-1.bin", &bincode::serialize(&written).expect("it encodes"));
+        let golden: Trees = bincode::deserialize(&golden).expect("trees");
+        // Pages are only read: another release of LZ4 may compress them otherwise.
+        assert!(golden[1..] == written[1..], "pieces or the note are not written as they were");
+        for (tree, (_, pairs)) in trees(&old).into_iter().zip(golden) {
+            for (key, value) in pairs {
+                tree.insert(key, value).expect("it writes");
+            }
+        }
+        old.remove_strays().expect("the note is read");
+        let expected: Vec<(Vec<u8>, Bytes)> = (0..20).map(|key| (vec![key], value(key))).collect();
+        assert!(old.range(&[], &[255], usize::MAX, false).expect("it reads") == expected);
+    }
 }

@@ -213,4 +213,22 @@ mod tests {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/cluster-1.bin");
         crate::testing::check_golden(path, make, Object::encode, decode);
     }
+
+    #[test]
+    fn keys_are_what_they_were() {
+        let names = [
+            Name::Head,
+            Name::Member(7),
+            Name::Namespace("namespace".into()),
+            Name::Purge("namespace".into()),
+            Name::Placement,
+            Name::TaskQueue(("namespace".into(), "queue".into(), 2)),
+            Name::Batch("namespace".into(), "job".into()),
+            Name::Endpoint("endpoint".into()),
+            Name::ApiKey("key".into()),
+            Name::SigningKey,
+        ];
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/cluster-keys-1.bin");
+        crate::testing::check_golden_keys(path, names.iter().map(Name::key));
+    }
 }

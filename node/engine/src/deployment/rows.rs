@@ -123,4 +123,11 @@ mod tests {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/deployment-1.bin");
         crate::testing::check_golden(path, crate::testing::Sampler::make::<Stored>, encode, decode);
     }
+
+    #[test]
+    fn keys_are_what_they_were() {
+        let key = DeploymentKey::new("namespace", "shop");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/deployment-keys-1.bin");
+        crate::testing::check_golden_keys(path, [state_key(&key), version_key(&key, "build")]);
+    }
 }

@@ -261,3 +261,14 @@ fn record_key(block: u16, namespace_id: &str, number: u64) -> Vec<u8> {
     key.extend(number.to_be_bytes());
     key
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_what_they_were() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-log-keys-1.bin");
+        crate::testing::check_golden_keys(path, [head_key(64, "namespace"), record_key(64, "namespace", 7)]);
+    }
+}

@@ -72,6 +72,16 @@ pub fn check_golden<T: Debug, E: Debug>(
     }
 }
 
+/// Compares the keys of rows with the file, which has one a line.
+///
+/// # Panics
+/// If they differ.
+pub fn check_golden_keys(path: &str, keys: impl IntoIterator<Item = Vec<u8>>) {
+    let today: String = keys.into_iter().map(|key| key.escape_ascii().to_string() + "\n").collect();
+    let golden = golden_file(path, || today.clone().into_bytes());
+    assert_eq!(today, String::from_utf8_lossy(&golden), "{path}: {CHANGED}");
+}
+
 const CHANGED: &str = "this is not written, or not read, as it was. Data that a release has stored must stay readable: \
     give the new form a new version and a golden file of its own, and go on reading the old one (ARCHITECTURE.md, \
     \"Storage\"). Before the first release: delete the file, run with UPDATE_EXPECT=1, and raise `FORM` in \

@@ -100,3 +100,17 @@ fn in_short(worker: &WorkerHeartbeat) -> WorkerListInfo {
         drivers: worker.drivers.clone(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_token_is_what_it_was() {
+        let token = answer(Vec::new(), Some("worker".to_owned())).next_page_token;
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/worker-token-1.bin");
+        let golden = everlog_engine::testing::golden_file(path, || token.clone());
+        assert_eq!(golden, token);
+        assert_eq!(codec::decode::<String>(TOKEN_KIND, TOKEN_VERSION, &golden).expect("a token"), "worker");
+    }
+}
