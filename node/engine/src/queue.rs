@@ -13,6 +13,7 @@
 mod backlog;
 mod config;
 mod fairness;
+mod lane;
 mod map;
 mod owner;
 mod poller;
@@ -47,6 +48,7 @@ use crate::{
 
 pub use self::{
     config::Config,
+    lane::{place, polled_queue},
     map::{BacklogStats, Description, Queues},
     owner::returned,
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},

@@ -7,7 +7,7 @@ use everlog_engine::{
     base::{codec::Proto, key::RunKey, reject::Reject, time::Time},
     cluster::{self as engine_cluster, TaskQueueSettings},
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
-    queue::{Description, Poller, QueueKey, QueueKind, RATE_PER_SECOND_DEFAULT},
+    queue::{Description, Poller, QueueKey, QueueKind, RATE_PER_SECOND_DEFAULT, polled_queue},
     runs::{
         nexus::{Outcome as NexusOutcome, callback::Completion},
         reply::{Reply, WorkflowTaskReply},
@@ -73,7 +73,7 @@ impl NodeBackend {
         let version = WorkerVersion::of_worker(poll.deployment.as_ref());
         if let Some(version) = &version {
             let name = if kind == QueueKind::Sticky { &poll.normal_queue } else { &poll.queue };
-            let queue = deployments::polled_queue(name, kind);
+            let queue = polled_queue(name, kind);
             deployments::register(&self.context, &poll.namespace_id, version, queue).await?;
         }
         let key = key.of_version(version);

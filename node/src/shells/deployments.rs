@@ -24,7 +24,7 @@ use everlog_engine::{
         request::{DeploymentRequest, DrainageTimes},
         state::PolledQueue,
     },
-    queue::{QueueKey, QueueKind},
+    queue::{QueueKey, QueueKind, polled_queue},
 };
 use everlog_proto::api::{
     enums::v1::{TaskQueueType, VersionDrainageStatus},
@@ -103,16 +103,6 @@ impl Deployments {
         self.changes.send_replace(());
         Ok(())
     }
-}
-
-/// A queue as deployments name it: sticky ones are those that they stand for.
-pub fn polled_queue(name: &str, kind: QueueKind) -> PolledQueue {
-    let kind = match kind {
-        QueueKind::Activity => TaskQueueType::Activity,
-        QueueKind::Workflow | QueueKind::Sticky => TaskQueueType::Workflow,
-        QueueKind::Nexus => TaskQueueType::Nexus,
-    };
-    PolledQueue { name: name.to_owned(), kind: kind as i32 }
 }
 
 /// Makes sure that the deployment knows of a worker's version and queue. That costs nothing if it does.

@@ -10,10 +10,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use everlog_engine::{
     base::{key::RunKey, reject::Reject, time::Time, token::TaskToken},
     cluster::{TaskQueueId, TaskQueueSettings},
-    deployment::{Directory, WorkerVersion, state::PolledQueue},
+    deployment::{WorkerVersion, state::PolledQueue},
     queue::{
         Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues, Refusal,
-        StickyWorkers, Task, TaskKey,
+        StickyWorkers, Task, TaskKey, place, polled_queue,
     },
     runs::request::Routed,
     shard::{Offer, OfferedTask},
@@ -30,7 +30,6 @@ use crate::{
     base::clock::Clock,
     shells::{
         context::NodeContext,
-        deployments::polled_queue,
         messages::{self, HandedOut, NodeMessage, NodeReply},
         nexus::NexusDispatch,
     },
@@ -550,19 +549,6 @@ impl Shell {
         let context = self.context.clone();
         tokio::spawn(async move { refused(&context, &task.key, reason).await });
     }
-}
-
-fn place(directory: &Directory, key: &QueueKey, task: &Task) -> Option<Option<Arc<WorkerVersion>>> {
-    let placement = &task.placement;
-    let is_sticky = key.kind == QueueKind::Sticky;
-    let name = if is_sticky { &placement.normal_queue } else { &*key.name };
-    let queue = polled_queue(name, key.kind);
-    let is_activity = key.kind == QueueKind::Activity;
-    let workflow_id = &task.key.run.workflow.workflow_id;
-    let lane = directory.lane(&key.namespace_id, &queue, workflow_id, is_activity, placement);
-    // A worker's own queue holds runs that are on its version: those that move on leave it.
-    let stays = !is_sticky || lane == placement.version;
-    stays.then(|| lane.map(Arc::new))
 }
 
 /// What is known of versions when a worker takes a task.
