@@ -6,11 +6,14 @@
 //! the change.
 
 use everlog_proto::api::schedule::v1::{Range, StructuredCalendarSpec};
+use jiff::{civil::Date, tz::Offset};
+
+use super::zone::timestamp;
 
 pub(super) const YEAR_MIN: i32 = 2000;
 /// Later times are never searched for.
 pub(super) const YEAR_MAX: i32 = 2100;
-const DAY_SECONDS: i64 = 24 * 60 * 60;
+const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 /// A word in a comment: every SDK can set one, and keeps it through an update.
 const ONCE: &str = "dst=once";
 /// Sets of all seconds or minutes, and of all hours.
@@ -178,24 +181,29 @@ pub(super) struct Civil {
 impl Civil {
     /// Of seconds since the epoch, as if in UTC.
     pub(super) fn at(second: i64) -> Civil {
-        let days = i32::try_from(second.div_euclid(DAY_SECONDS)).unwrap_or(i32::MAX);
-        let in_day = second.rem_euclid(DAY_SECONDS) as i32;
-        let (year, month, day) = from_days(days);
-        Civil { year, month, day, hour: in_day / 3600, minute: in_day / 60 % 60, second: in_day % 60 }
+        let civil = Offset::UTC.to_datetime(timestamp(second));
+        Civil {
+            year: civil.year().into(),
+            month: civil.month().into(),
+            day: civil.day().into(),
+            hour: civil.hour().into(),
+            minute: civil.minute().into(),
+            second: civil.second().into(),
+        }
     }
 
     pub(super) fn seconds(&self) -> i64 {
-        let days = i64::from(to_days(self.year, self.month, self.day));
-        days * DAY_SECONDS + i64::from(self.hour * 3600 + self.minute * 60 + self.second)
+        let midnight = date(self.year, self.month, self.day).duration_since(EPOCH).as_secs();
+        midnight + i64::from(self.hour * 3600 + self.minute * 60 + self.second)
     }
 
     fn start_of_year(year: i32) -> Civil {
         Civil { year, month: 1, day: 1, hour: 0, minute: 0, second: 0 }
     }
 
-    /// Sunday is 0. The epoch was a Thursday.
+    /// Sunday is 0.
     fn weekday(&self) -> i32 {
-        (to_days(self.year, self.month, self.day) + 4).rem_euclid(7)
+        date(self.year, self.month, self.day).weekday().to_sunday_zero_offset().into()
     }
 
     fn next_month(self) -> Civil {
@@ -229,43 +237,13 @@ impl Civil {
     }
 }
 
-/// Days from the start of March of the year 0 to the epoch.
-const EPOCH_DAYS: i32 = 719_468;
-
-/// Days since the epoch. Years that begin in March have their leap day at the end.
-fn to_days(year: i32, month: i32, day: i32) -> i32 {
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    days_before(year) + (153 * month + 2) / 5 + day - 1 - EPOCH_DAYS
-}
-
-fn from_days(days: i32) -> (i32, i32, i32) {
-    let days = days.saturating_add(EPOCH_DAYS);
-    let mut year = (i64::from(days) * 400).div_euclid(146_097) as i32;
-    while days_before(year + 1) <= days {
-        year += 1;
-    }
-    while days_before(year) > days {
-        year -= 1;
-    }
-    let in_year = days - days_before(year);
-    let month = (5 * in_year + 2) / 153;
-    let day = in_year - (153 * month + 2) / 5 + 1;
-    if month < 10 { (year, month + 3, day) } else { (year + 1, month - 9, day) }
-}
-
-/// Days before a year that begins in March.
-fn days_before(year: i32) -> i32 {
-    365 * year + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400)
+/// The last date there is for a year beyond 9999, which no search reaches.
+fn date(year: i32, month: i32, day: i32) -> Date {
+    Date::new(year as i16, month as i8, day as i8).unwrap_or(Date::MAX)
 }
 
 pub(super) fn days_in_month(year: i32, month: i32) -> i32 {
-    let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    match month {
-        2 if leap => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
+    date(year, month, 1).days_in_month().into()
 }
 
 #[cfg(test)]
@@ -283,5 +261,16 @@ mod tests {
         }
         let known = Civil { year: 2026, month: 11, day: 23, hour: 17, minute: 31, second: 0 };
         assert_eq!((known.seconds(), known.weekday()), (1_795_455_060, 1));
+    }
+
+    #[test]
+    fn no_second_is_too_far_away() {
+        // The first and the last second of a `Time`.
+        for second in [i64::MIN / 1_000_000_000 - 1, i64::MAX / 1_000_000_000] {
+            assert_eq!(Civil::at(second).seconds(), second);
+        }
+        for civil in [Civil::at(i64::MIN), Civil::at(i64::MAX)] {
+            assert!(civil.next_month().seconds() > civil.seconds(), "{civil:?}");
+        }
     }
 }

@@ -50,7 +50,8 @@ impl Zone {
     }
 }
 
-fn timestamp(second: i64) -> Timestamp {
+/// The nearest moment that the library can name.
+pub(super) fn timestamp(second: i64) -> Timestamp {
     let second = second.clamp(Timestamp::MIN.as_second(), Timestamp::MAX.as_second());
     Timestamp::from_second(second).unwrap_or(Timestamp::UNIX_EPOCH)
 }
