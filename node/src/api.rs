@@ -197,8 +197,14 @@ impl Frontend {
                 let need =
                     Need::Role(if head.method == ::http::Method::GET { Role::Read } else { Role::Admin });
                 let operation: String = head.uri.path().chars().take(OPERATION_CHARS_MAX).collect();
-                let caller =
-                    Caller::of(&shared, &operation, need, &head.headers, &Remote::of(&head.extensions)).await;
+                let caller = Caller::authenticate(
+                    &shared,
+                    &operation,
+                    need,
+                    &head.headers,
+                    &Remote::of(&head.extensions),
+                )
+                .await;
                 match caller.and_then(|caller| caller.check(&shared, need, None)) {
                     Ok(attempt) => {
                         Ok(audit::on_behalf(attempt, next.run(Request::from_parts(head, body))).await)

@@ -108,7 +108,7 @@ impl Authenticator {
 
 impl Caller {
     /// Finds out who calls. A caller without any role is refused here, before its message is read.
-    pub async fn of(
+    pub async fn authenticate(
         shared: &Shared,
         operation: &str,
         need: Need,

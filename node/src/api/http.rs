@@ -76,7 +76,7 @@ impl Http {
 
     /// Who calls with these headers. Nothing is refused or recorded.
     pub(super) async fn caller(&self, headers: &HeaderMap) -> Option<Caller> {
-        Caller::of(&self.shared, "", Need::Nothing, headers, &self.remote).await.ok()
+        Caller::authenticate(&self.shared, "", Need::Nothing, headers, &self.remote).await.ok()
     }
 
     pub(super) fn has_roles(&self) -> bool {
@@ -91,7 +91,7 @@ impl Http {
             let refusal = Status::permission_denied("requests from pages of other sites are refused");
             return answer::refusal(&refusal, Style::PLAIN);
         }
-        if let Some(route) = nexus::Route::of(request.method(), request.uri().path()) {
+        if let Some(route) = nexus::Route::parse(request.method(), request.uri().path()) {
             return nexus::serve(&self.shared, route, request).await;
         }
         match (request.method(), request.uri().path()) {
@@ -102,7 +102,7 @@ impl Http {
                 document(OPENAPI_V3_YAML_GZ, "application/vnd.oai.openapi;version=3.0")
             }
             _ => {
-                let style = Style::of(request.headers(), request.uri().query().unwrap_or_default());
+                let style = Style::negotiate(request.headers(), request.uri().query().unwrap_or_default());
                 let mut headers = call_headers(request.headers());
                 headers.entry("client-name").or_insert(HeaderValue::from_static(CLIENT_NAME));
                 headers.entry("client-version").or_insert(HeaderValue::from_static(SERVER_VERSION));

@@ -161,7 +161,7 @@ pub(super) fn stop(
     if !batch.is_running() {
         return Err(Reject::already_completed());
     }
-    let moved = ended(cluster, Moved::of(batch), State::Failed, stamp);
+    let moved = ended(cluster, Moved::from_batch(batch), State::Failed, stamp);
     Ok((vec![Fact::BatchMoved(moved)], Reply::Done))
 }
 
@@ -170,7 +170,7 @@ pub(super) fn step(cluster: &Cluster, step: &Step, stamp: &Stamp<'_>) -> Result<
     if !batch.is_running() || batch.run_id != step.run_id || batch.cursor != step.from {
         return Err(Reject::already_completed());
     }
-    let mut moved = Moved::of(batch);
+    let mut moved = Moved::from_batch(batch);
     match (&step.what, moved.page.take()) {
         (Progress::Page { page, total }, None) => {
             moved.page = Some(page.clone());
@@ -203,7 +203,7 @@ fn ended(cluster: &Cluster, moved: Moved, state: State, stamp: &Stamp<'_>) -> Mo
 }
 
 impl Moved {
-    fn of(batch: &Batch) -> Moved {
+    fn from_batch(batch: &Batch) -> Moved {
         Moved {
             namespace_id: batch.namespace_id.clone(),
             job_id: batch.job_id.clone(),

@@ -58,7 +58,7 @@ pub fn apply(rows: &mut impl Rows, change: &DeploymentChange) -> Result<Arc<Depl
 }
 
 /// All rows of a deployment.
-pub fn of(state: &DeploymentState) -> impl Iterator<Item = rows::Row> {
+pub fn all(state: &DeploymentState) -> impl Iterator<Item = rows::Row> {
     let versions = state.versions.iter();
     let versions = versions.map(|(id, version)| (version_key(&state.key, id), version_row(id, version)));
     [(state_key(&state.key), head_row(state))].into_iter().chain(versions)

@@ -28,14 +28,15 @@ type Group = (i32, String);
 pub(super) struct Turns {
     in_turn: BTreeSet<(i32, u64, String)>,
     held: BTreeSet<(Time, i32, String)>,
-    groups: BTreeMap<Group, State>,
+    groups: BTreeMap<Group, GroupState>,
     /// Where the clock of the key that was served last is, by rank.
     reached: BTreeMap<i32, u64>,
     rates: BTreeMap<String, RateLimit>,
 }
 
+/// How many tasks of a group wait, and when its turn comes.
 #[derive(Debug)]
-struct State {
+struct GroupState {
     tasks: usize,
     /// Where the clock will be after the next task.
     pass: u64,
@@ -61,7 +62,7 @@ impl Turns {
         let key = &fairness.key;
         let reached = self.reached.get(&rank).copied().unwrap_or_default();
         let weight = weight(config, fairness);
-        let state = self.groups.entry((rank, key.clone())).or_insert_with(|| State {
+        let state = self.groups.entry((rank, key.clone())).or_insert_with(|| GroupState {
             tasks: 0,
             pass: reached + stride(weight),
             weight,

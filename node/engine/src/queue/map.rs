@@ -172,7 +172,7 @@ impl Queues {
     pub fn sticky_workers(&self, now: Time, normal: &QueueKey) -> StickyWorkers {
         let first = (normal.clone(), QueueKey::unversioned("", "", QueueKind::Workflow));
         let pairs = self.sticky.range(first..).take_while(|(other, _)| other == normal);
-        StickyWorkers::of(now, pairs.filter_map(|(_, key)| self.queues.get(key)).map(|entry| &entry.queue))
+        StickyWorkers::among(now, pairs.filter_map(|(_, key)| self.queues.get(key)).map(|entry| &entry.queue))
     }
 
     /// The answer to [`Output::Silent`]: no worker is busy.

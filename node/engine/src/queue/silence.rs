@@ -31,7 +31,7 @@ pub enum StickyWorkers {
 }
 
 impl StickyWorkers {
-    pub(super) fn of<'a>(now: Time, queues: impl Iterator<Item = &'a Queue>) -> StickyWorkers {
+    pub(super) fn among<'a>(now: Time, queues: impl Iterator<Item = &'a Queue>) -> StickyWorkers {
         // A shutdown has taken the time of the last poll away.
         let mut queues: Vec<_> = queues.filter(|queue| queue.polled_at.is_some()).collect();
         if queues.iter().any(|queue| !queue.waiting.is_empty() || now < queue.absent_at) {

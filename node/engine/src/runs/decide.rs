@@ -199,7 +199,7 @@ pub struct Before {
 }
 
 impl Before {
-    pub fn of(execution: &Execution, volatile: &Volatile) -> Before {
+    pub fn capture(execution: &Execution, volatile: &Volatile) -> Before {
         Before { history_bytes: execution.history_bytes, is_started: volatile.started.is_some() }
     }
 }

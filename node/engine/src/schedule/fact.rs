@@ -180,12 +180,12 @@ pub fn evolve(state: &mut ScheduleState, fact: &ScheduleFact) {
         }
         ScheduleFact::StopWanted { terminate } => {
             for running in &mut state.running {
-                running.stop = Some(Stop { terminate: *terminate, told: false });
+                running.stop = Some(Stop { terminate: *terminate, delivered: false });
             }
         }
         ScheduleFact::StopTold { run_id } => {
             let told = state.running.iter_mut().filter(|running| running.run_id == *run_id);
-            told.filter_map(|running| running.stop.as_mut()).for_each(|stop| stop.told = true);
+            told.filter_map(|running| running.stop.as_mut()).for_each(|stop| stop.delivered = true);
         }
         ScheduleFact::Closed { run_id, status, result, failure } => {
             state.running.retain(|running| running.run_id != *run_id);

@@ -76,7 +76,7 @@ pub(crate) fn ask(state: &ScheduleState, schedule: &Schedule, launch: &Launch) -
 
 /// What a running workflow that has to make room is told; none if it need not, or has been.
 pub(crate) fn stop(state: &ScheduleState, running: &Running) -> Option<Ask> {
-    let stop = running.stop.filter(|stop| !stop.told)?;
+    let stop = running.stop.filter(|stop| !stop.delivered)?;
     let how = if stop.terminate { "terminated" } else { "cancelled" };
     let stopping = Stopping {
         first_run_id: running.run_id.clone(),

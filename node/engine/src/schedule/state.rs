@@ -157,8 +157,8 @@ pub struct Running {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stop {
     pub terminate: bool,
-    /// It has been told.
-    pub told: bool,
+    /// The workflow has been asked to cancel, or terminated.
+    pub delivered: bool,
 }
 
 /// An action that was taken.
@@ -229,7 +229,7 @@ impl ScheduleState {
     pub fn owes(&self) -> bool {
         let launches = !self.launching.is_empty() && !planted::is(Bug::LaunchForgotten);
         let waits = !self.buffered.is_empty() && !self.running.is_empty();
-        let stops = self.running.iter().any(|running| running.stop.is_some_and(|stop| !stop.told));
+        let stops = self.running.iter().any(|running| running.stop.is_some_and(|stop| !stop.delivered));
         let watches = !self.running.is_empty() && self.pauses_on_failure();
         self.is_open() && (launches || waits || stops || watches)
     }

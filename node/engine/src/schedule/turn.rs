@@ -62,7 +62,7 @@ pub struct Compiled {
 }
 
 impl Compiled {
-    pub fn of(state: &ScheduleState) -> Arc<Compiled> {
+    pub fn new(state: &ScheduleState) -> Arc<Compiled> {
         let schedule = state.schedule();
         let spec = Spec::new(&schedule.spec.clone().unwrap_or_default());
         let seed = xxh3_64(format!("{}-{}", state.key.namespace_id(), state.key.schedule_id()).as_bytes());
@@ -145,7 +145,7 @@ impl<'a> ScheduleTurn<'a> {
     pub fn fact(&mut self, fact: ScheduleFact) {
         evolve(&mut self.state, &fact);
         if matches!(fact, ScheduleFact::Created(_) | ScheduleFact::Updated { .. }) {
-            self.compiled = Compiled::of(&self.state);
+            self.compiled = Compiled::new(&self.state);
         }
         self.facts.push(fact);
     }

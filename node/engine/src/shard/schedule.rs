@@ -24,7 +24,7 @@ use crate::{
         ask::{Ask, Asked, is_passing},
         decide,
         fact::{ScheduleChange, ScheduleFact},
-        request::{ScheduleReply, ScheduleRequest},
+        request::ScheduleRequest,
         start,
         state::{ScheduleKey, ScheduleState},
         turn::{Compiled, ScheduleTurn},
@@ -249,7 +249,7 @@ impl Schedule {
             Some(state) => (**state).clone(),
             None => ScheduleState::fresh(self.key.clone()),
         };
-        let compiled = self.compiled.get_or_insert_with(|| Compiled::of(&state)).clone();
+        let compiled = self.compiled.get_or_insert_with(|| Compiled::new(&state)).clone();
         ScheduleTurn::new(stamp, state, compiled, self.seen_running.clone(), self.fruitless)
     }
 
@@ -350,7 +350,7 @@ impl Schedule {
         };
         let mut owed = Vec::new();
         if !state.launching.is_empty() {
-            let compiled = self.compiled.get_or_insert_with(|| Compiled::of(&state)).clone();
+            let compiled = self.compiled.get_or_insert_with(|| Compiled::new(&state)).clone();
             for launch in &state.launching {
                 let ask = start::ask(&state, &compiled.schedule, launch);
                 owed.push((Question::Launch(launch.start.number), workflow(&launch.workflow_id), ask));
@@ -380,15 +380,5 @@ impl Schedule {
             due
         });
         owed
-    }
-}
-
-impl ScheduleReply {
-    /// The reply inside an answer to a schedule's request.
-    pub fn of(reply: Reply) -> Option<ScheduleReply> {
-        match reply {
-            Reply::Schedule(reply) => Some(reply),
-            _ => None,
-        }
     }
 }

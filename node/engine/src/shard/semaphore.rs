@@ -294,7 +294,7 @@ impl Actor for Semaphore {
 pub(super) struct Tickets(BTreeSet<Ticket>);
 
 impl Tickets {
-    pub(super) fn of<'a>(tickets: impl Iterator<Item = &'a Ticket>) -> Tickets {
+    pub(super) fn new<'a>(tickets: impl Iterator<Item = &'a Ticket>) -> Tickets {
         Tickets(tickets.cloned().collect())
     }
 
@@ -303,7 +303,7 @@ impl Tickets {
         tickets: impl Iterator<Item = &'a Ticket>,
         proposer: &mut Proposer,
     ) {
-        let before = std::mem::replace(self, Tickets::of(tickets));
+        let before = std::mem::replace(self, Tickets::new(tickets));
         for ended in before.0.into_iter().filter(|ticket| !self.0.contains(ticket)) {
             proposer.say(Output::Send(Box::new(message::of_ticket(Verb::Release, ended))));
         }

@@ -101,7 +101,7 @@ impl Actor for Standalone {
         if let Some(run_id) = world.standalone_current(key) {
             standalone.load_run(&run_id, world);
             standalone.current = Some(run_id.into());
-            standalone.tickets = Tickets::of(tickets(&standalone.runs));
+            standalone.tickets = Tickets::new(tickets(&standalone.runs));
         }
         standalone
     }

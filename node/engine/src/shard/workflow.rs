@@ -211,7 +211,7 @@ impl Actor for Workflow {
         if let Some(run_id) = world.current(key) {
             workflow.load(&run_id, world);
             workflow.current = Some(run_id.into());
-            workflow.tickets = Tickets::of(tickets(&workflow.runs));
+            workflow.tickets = Tickets::new(tickets(&workflow.runs));
         }
         workflow
     }

@@ -81,7 +81,7 @@ impl Pending {
         !state.launching.is_empty()
             || state.running.iter().any(|running| {
                 let workflow = WorkflowKey::new(state.key.namespace_id(), &running.workflow_id);
-                running.stop.is_some_and(|stop| !stop.told) || (listens && !self.is_open(workflow))
+                running.stop.is_some_and(|stop| !stop.delivered) || (listens && !self.is_open(workflow))
             })
     }
 

@@ -249,7 +249,7 @@ fn any_text(field: &Field, row: &Row, passes: impl Fn(&str) -> bool) -> Option<b
 }
 
 impl Comparison {
-    fn of(operator: &str) -> Option<Comparison> {
+    fn parse(operator: &str) -> Option<Comparison> {
         Some(match operator {
             "=" => Comparison::Equal,
             "!=" => Comparison::NotEqual,
@@ -330,9 +330,9 @@ impl Reader<'_> {
             ValueType::KeywordList => is_in || matches!(operator, "=" | "!="),
             ValueType::Text => matches!(operator, "=" | "!="),
             ValueType::Keyword => {
-                is_in || operator.ends_with("STARTS_WITH") || Comparison::of(operator).is_some()
+                is_in || operator.ends_with("STARTS_WITH") || Comparison::parse(operator).is_some()
             }
-            _ => is_in || Comparison::of(operator).is_some(),
+            _ => is_in || Comparison::parse(operator).is_some(),
         };
         if !supported {
             return Err(FilterError::unsupported(format!(
@@ -446,7 +446,7 @@ impl Reader<'_> {
 
 impl Condition {
     fn single(field: Field, operator: &str, not: bool, value: Option<Value>) -> Condition {
-        match (Comparison::of(operator), value) {
+        match (Comparison::parse(operator), value) {
             (Some(comparison), Some(value)) => Condition::Compare { field, comparison, value },
             (None, Some(Value::Text(prefix))) => Condition::StartsWith { field, not, prefix },
             // A status is a number and has no beginning; in front of a whole status that means equality.

@@ -114,7 +114,8 @@ impl Api {
         let remote = (self.origin == Origin::Client).then(|| Remote::of(&head.extensions));
         let caller = match &remote {
             Some(remote) => {
-                Caller::of(&self.shared, method.operation, method.need, &head.headers, remote).await?
+                Caller::authenticate(&self.shared, method.operation, method.need, &head.headers, remote)
+                    .await?
             }
             None => Caller::forwarded(&head.headers),
         };
@@ -139,7 +140,7 @@ pub(crate) async fn caller(
     remote: &Remote,
 ) -> Result<Caller, Status> {
     let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
-    Caller::of(shared, method.operation, method.need, headers, remote).await
+    Caller::authenticate(shared, method.operation, method.need, headers, remote).await
 }
 
 /// Asks what a client asks that does not speak gRPC: by the method's full path, with the headers that a gRPC

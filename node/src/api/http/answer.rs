@@ -36,7 +36,7 @@ impl Style {
     };
 
     /// What the headers ask for, or the parameters `pretty` and `noPayloadShorthand`.
-    pub(super) fn of(headers: &HeaderMap, query: &str) -> Style {
+    pub(super) fn negotiate(headers: &HeaderMap, query: &str) -> Style {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let known = |name: &str| STYLES.iter().find(|(known, ..)| *known == name);
         let read = text(header::CONTENT_TYPE).and_then(|value| value.split(';').next());

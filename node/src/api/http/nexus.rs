@@ -75,7 +75,7 @@ pub(super) enum Route {
 }
 
 impl Route {
-    pub(super) fn of(method: &Method, path: &str) -> Option<Route> {
+    pub(super) fn parse(method: &Method, path: &str) -> Option<Route> {
         const SEGMENTS_MAX: usize = 10;
         if method != Method::POST || !path.contains("/nexus") {
             return None;
@@ -144,7 +144,7 @@ pub(super) async fn serve(shared: &Shared, route: Route, request: Request<Body>)
     let (head, body) = request.into_parts();
     let served = async {
         let remote = Remote::of(&head.extensions);
-        let caller = Caller::of(shared, route.operation(), NEED, &head.headers, &remote).await?;
+        let caller = Caller::authenticate(shared, route.operation(), NEED, &head.headers, &remote).await?;
         let asked = Asked { shared, caller, head: &head, operation: route.operation() };
         match &route {
             Route::Endpoint { id, rest } => asked.at_endpoint(id, rest, body).await,

@@ -72,7 +72,7 @@ pub(crate) async fn pause_execution(mut scope: Scope, mut request: PauseActivity
         if name_request(&mut request.request_id) {
             scope.call.rewrite(&request);
         }
-        let names = Names::of(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
+        let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_reason(&scope, &request.reason)?;
         let key = key(&scope, &request.activity_id);
@@ -96,7 +96,7 @@ pub(crate) async fn pause_execution(mut scope: Scope, mut request: PauseActivity
 
 pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExecutionRequest) -> Answer {
     if request.workflow_id.is_empty() {
-        let names = Names::of(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
+        let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_jitter(request.jitter.as_ref())?;
         let key = key(&scope, &request.activity_id);
@@ -119,7 +119,7 @@ pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExec
 
 pub(crate) async fn reset_execution(scope: Scope, request: ResetActivityExecutionRequest) -> Answer {
     if request.workflow_id.is_empty() {
-        let names = Names::of(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
+        let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_jitter(request.jitter.as_ref())?;
         let key = key(&scope, &request.activity_id);
@@ -147,7 +147,7 @@ pub(crate) async fn update_execution_options(
     mut request: UpdateActivityExecutionOptionsRequest,
 ) -> Answer {
     if request.workflow_id.is_empty() {
-        let names = Names::of(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
+        let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_update(&scope, &mut request)?;
         let key = key(&scope, &request.activity_id);
@@ -185,7 +185,7 @@ struct Names<'r> {
 }
 
 impl<'r> Names<'r> {
-    fn of(request_id: &'r str, activity_id: &'r str, identity: &'r str, run_id: &'r str) -> Names<'r> {
+    fn new(request_id: &'r str, activity_id: &'r str, identity: &'r str, run_id: &'r str) -> Names<'r> {
         Names { request_id, activity_id, identity, run_id }
     }
 

@@ -75,7 +75,7 @@ impl Token {
     }
 
     /// The token of a request, if it has one; it must be about the run that the request names.
-    fn of(bytes: &[u8], run_id: &str, order: u8) -> Result<Option<Token>, Status> {
+    fn from_request(bytes: &[u8], run_id: &str, order: u8) -> Result<Option<Token>, Status> {
         if bytes.is_empty() {
             return Ok(None);
         }
@@ -92,7 +92,7 @@ impl Token {
 
 pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRequest) -> Answer {
     let execution = validate::execution(request.execution.as_ref())?;
-    let token = Token::of(&request.next_page_token, &execution.run_id, FORWARD)?;
+    let token = Token::from_request(&request.next_page_token, &execution.run_id, FORWARD)?;
     let run_id = token.as_ref().map_or(execution.run_id.as_str(), |token| &token.run_id).to_owned();
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let read = &Read {
@@ -115,7 +115,7 @@ pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRe
 
 pub(crate) async fn reverse(scope: Scope, request: GetWorkflowExecutionHistoryReverseRequest) -> Answer {
     let execution = validate::execution(request.execution.as_ref())?;
-    let token = Token::of(&request.next_page_token, &execution.run_id, BACKWARD)?;
+    let token = Token::from_request(&request.next_page_token, &execution.run_id, BACKWARD)?;
     let run_id = token.as_ref().map_or(execution.run_id.as_str(), |token| &token.run_id).to_owned();
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let read = &Read {

@@ -34,7 +34,7 @@ struct View {
 }
 
 impl View {
-    async fn of(address: &str) -> Result<View> {
+    async fn fetch(address: &str) -> Result<View> {
         let status = ask(address).await?;
         match request(address, NodeMessage::Members(MemberRequest::List)).await? {
             NodeReply::Members(listed) => Ok(View { status, listed }),
@@ -104,7 +104,7 @@ impl View {
 pub(super) async fn list(address: &str, as_json: bool, again: bool) -> Result<()> {
     let mut shown = String::new();
     loop {
-        let text = View::of(address).await?.text(as_json);
+        let text = View::fetch(address).await?.text(as_json);
         if text != shown {
             say!("{text}");
             shown = text;
@@ -124,7 +124,7 @@ pub(super) async fn add(address: &str, name: &str) -> Result<()> {
 }
 
 pub(super) async fn replace(address: &str, old: &Target, name: &str) -> Result<()> {
-    let old = View::of(address).await?.find(&old.node)?.info.id;
+    let old = View::fetch(address).await?.find(&old.node)?.info.id;
     let witness = witness(address, old).await?;
     await_join(&witness, name, Some(old)).await?;
     remove(&witness, &Target { node: old.to_string() }).await
@@ -184,7 +184,7 @@ pub(super) async fn set_replicas(address: &str, count: u8) -> Result<()> {
 
 pub(super) async fn upgrade(address: &str) -> Result<()> {
     request(address, NodeMessage::Members(MemberRequest::Upgrade)).await?;
-    say!("the cluster writes feature level {}", View::of(address).await?.listed.feature_level);
+    say!("the cluster writes feature level {}", View::fetch(address).await?.listed.feature_level);
     Ok(())
 }
 
@@ -194,7 +194,7 @@ async fn change(
     target: &Target,
     asked: fn(NodeId) -> MemberRequest,
 ) -> Result<(NodeId, String)> {
-    let node = View::of(address).await?.find(&target.node)?.info.id;
+    let node = View::fetch(address).await?.find(&target.node)?.info.id;
     let witness = witness(address, node).await?;
     request(&witness, NodeMessage::Members(asked(node))).await?;
     Ok((node, witness))
@@ -211,7 +211,8 @@ async fn witness(address: &str, node: NodeId) -> Result<String> {
 async fn watch(address: &str, left: impl Fn(&View) -> Option<String>) -> Result<()> {
     let (mut told, mut since, mut is_hinted) = (String::new(), Instant::now(), false);
     loop {
-        let view = View::of(address).await.context("a change that has begun goes on without this command")?;
+        let view =
+            View::fetch(address).await.context("a change that has begun goes on without this command")?;
         let Some(left) = left(&view) else { return Ok(()) };
         if left != told {
             say!("{left}");

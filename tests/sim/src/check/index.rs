@@ -50,7 +50,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         }
         let deployment = &evidence.sim.deployment.key;
         if let Some(state) = World::deployment(&log.truth, deployment) {
-            expected.extend(deployment::rows::of(&state).map(|(key, row)| (key, Some(row))));
+            expected.extend(deployment::rows::all(&state).map(|(key, row)| (key, Some(row))));
         }
         for wanted in &evidence.sim.activities {
             if let Some(state) =

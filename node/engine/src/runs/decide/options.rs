@@ -43,7 +43,7 @@ pub fn update(turn: &mut Turn<'_>, request: &UpdateWorkflowExecutionOptionsReque
     let mut merged = apply(turn, &asked, paths, &request.identity)?;
     // What is told is in force, and a single jump may already be all that was asked for.
     time_skipping::settle(turn);
-    merged.time_skipping_config = of(&turn.execution).time_skipping_config;
+    merged.time_skipping_config = current(&turn.execution).time_skipping_config;
     Ok(Some(Reply::WorkflowOptions(Box::new(merged))))
 }
 
@@ -66,7 +66,7 @@ fn pinned_to(execution: &Execution) -> Result<WorkerDeploymentVersion, Reject> {
 }
 
 /// The options that a workflow has now.
-pub fn of(execution: &Execution) -> WorkflowExecutionOptions {
+pub fn current(execution: &Execution) -> WorkflowExecutionOptions {
     WorkflowExecutionOptions {
         versioning_override: execution.versioning.by_hand.as_ref().map(Override::api),
         priority: execution.start.priority.clone(),
@@ -81,7 +81,7 @@ pub fn apply(
     paths: &[String],
     identity: &str,
 ) -> Result<WorkflowExecutionOptions, Reject> {
-    let before = of(&turn.execution);
+    let before = current(&turn.execution);
     let merged = merge(before.clone(), asked, paths)?;
     // A fast-forward that is asked for again begins anew.
     let is_forwarded = |config: &TimeSkippingConfig| config.fast_forward_config.is_some();

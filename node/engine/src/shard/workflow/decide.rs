@@ -47,7 +47,7 @@ pub(in super::super) struct RunChanges {
 }
 
 impl RunChanges {
-    pub(super) fn of(&self, run_id: &str) -> Option<&Change> {
+    pub(super) fn get(&self, run_id: &str) -> Option<&Change> {
         self.list.iter().find(|change| *change.run.run_id == *run_id)
     }
 
@@ -189,7 +189,7 @@ impl Batch<RunChanges> {
     ) -> Result<Option<Reply>, Reject> {
         let Some(run) = workflow.runs.get_mut(run_id) else { return Err(Reject::execution_not_found()) };
         let may_be_soft = is_soft(request, &run.execution);
-        let before = Before::of(&run.execution, &run.volatile);
+        let before = Before::capture(&run.execution, &run.volatile);
         let mut turn = self.turn(run_id, run, stamp);
         match decide::decide(&mut turn, call, request) {
             Ok(_) if let Some(reason) = decide::outgrown(&turn, &before) => {
@@ -225,7 +225,7 @@ impl Batch<RunChanges> {
     /// that a thousand requests in one batch do not copy a growing state a thousand times.
     fn turn<'a>(&mut self, run_id: &Arc<str>, run: &mut Run, stamp: &'a Stamp<'a>) -> Turn<'a> {
         if !self.changes.bases.contains_key(run_id) {
-            let folded = self.changes.of(run_id).map_or(0, |change| change.facts.len()) + run.soft.len();
+            let folded = self.changes.get(run_id).map_or(0, |change| change.facts.len()) + run.soft.len();
             self.changes.bases.insert(run_id.clone(), Base { execution: run.execution.clone(), folded });
         }
         let lent = std::mem::replace(&mut run.execution, LENT.clone());
@@ -236,7 +236,7 @@ impl Batch<RunChanges> {
     fn replay(&self, run_id: &str, run: &Run) -> Shared<Execution> {
         let Some(base) = self.changes.bases.get(run_id) else { return run.execution.clone() };
         let mut execution = base.execution.clone();
-        let change = self.changes.of(run_id);
+        let change = self.changes.get(run_id);
         let kept = change.map_or(&[][..], |change| &change.facts);
         kept.iter().chain(&run.soft).skip(base.folded).for_each(|fact| evolve(&mut execution, fact));
         if change.is_some_and(|change| change.version == execution.version) {

@@ -173,7 +173,7 @@ impl Batch<RunChanges> {
     /// The events of a run, with those that this batch has added.
     pub(super) fn events(&self, run: &RunKey, world: &dyn World) -> Vec<Event> {
         let mut events = world.history(run, 1);
-        let added = self.changes.of(&run.run_id).map(|change| &change.facts[..]).unwrap_or_default();
+        let added = self.changes.get(&run.run_id).map(|change| &change.facts[..]).unwrap_or_default();
         events.extend(events_of(added).cloned());
         events
     }

@@ -98,7 +98,7 @@ pub(crate) fn normalised(
     check_length("activityId", &attributes.activity_id, limits)?;
     check_length("activityType", kind, limits)?;
     check_priority(attributes.priority.as_ref())?;
-    let timeouts = Timeouts::of(attributes, run_timeout)?;
+    let timeouts = Timeouts::normalized(attributes, run_timeout)?;
     Ok(ActivityTaskScheduledEventAttributes {
         activity_id: attributes.activity_id.clone(),
         activity_type: attributes.activity_type.clone(),
@@ -171,7 +171,7 @@ struct Timeouts {
 
 impl Timeouts {
     /// Fills what is missing from what is there, and lets none outlive the run.
-    fn of(
+    fn normalized(
         attributes: &ScheduleActivityTaskCommandAttributes,
         run_timeout: Duration,
     ) -> Result<Timeouts, String> {
@@ -301,7 +301,7 @@ pub(crate) fn normalise_timeouts(id: &str, kind: &str, options: &mut ActivityOpt
         heartbeat_timeout: options.heartbeat_timeout,
         ..Default::default()
     };
-    let timeouts = Timeouts::of(&attributes, Duration::ZERO)?;
+    let timeouts = Timeouts::normalized(&attributes, Duration::ZERO)?;
     options.schedule_to_close_timeout = Some(proto_duration(timeouts.schedule_to_close));
     options.schedule_to_start_timeout = Some(proto_duration(timeouts.schedule_to_start));
     options.start_to_close_timeout = Some(proto_duration(timeouts.start_to_close));

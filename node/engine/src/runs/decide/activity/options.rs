@@ -40,7 +40,7 @@ pub fn update(turn: &mut Turn<'_>, request: &UpdateActivityOptionsRequest) -> De
     if !turn.execution.is_running() {
         return Err(Reject::already_completed());
     }
-    let change = Change::of(request)?;
+    let change = Change::from_request(request)?;
     let limits = turn.stamp.limits;
     // All are checked before one is changed.
     let mut changed = Vec::new();
@@ -89,7 +89,7 @@ enum Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    fn of(request: &'a UpdateActivityOptionsRequest) -> Result<Change<'a>, Reject> {
+    fn from_request(request: &'a UpdateActivityOptionsRequest) -> Result<Change<'a>, Reject> {
         let invalid = |message: &str| Err(Reject::InvalidArgument(message.into()));
         match (&request.update_mask, &request.activity_options) {
             (Some(mask), _) if request.restore_original && !mask.paths.is_empty() => {
