@@ -48,7 +48,7 @@ use crate::{
 
 pub use self::{
     config::Config,
-    lane::{place, polled_queue},
+    lane::{place, polled_queue, routed},
     map::{BacklogStats, Description, Queues},
     owner::returned,
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},

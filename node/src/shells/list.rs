@@ -45,7 +45,7 @@ pub struct ListQuery {
     /// Rows up to and including this sort key were read before.
     pub after: Vec<u8>,
     pub most: usize,
-    pub of: Listed,
+    pub listed: Listed,
     pub purpose: Purpose,
     /// Relative times count from this moment, on every shard and page.
     pub now: Option<Time>,
@@ -53,13 +53,13 @@ pub struct ListQuery {
 
 impl ListQuery {
     /// All rows that match, from the beginning.
-    pub fn new(of: Listed, namespace_id: &str, query: &str) -> ListQuery {
+    pub fn new(listed: Listed, namespace_id: &str, query: &str) -> ListQuery {
         ListQuery {
             namespace_id: namespace_id.to_owned(),
             query: query.to_owned(),
             after: Vec::new(),
             most: usize::MAX,
-            of,
+            listed,
             purpose: Purpose::Match,
             now: None,
         }
@@ -107,8 +107,8 @@ impl Stored for Counted<'_> {
 
 /// The first rows of a shard that pass the filter, in list order.
 pub async fn of_shard(context: &NodeContext, shard: u16, query: &ListQuery) -> Result<Part, Reject> {
-    let (most, of) = (query.most, query.of);
-    in_shard(context, shard, query, move |search, tables| match starts(&search, of) {
+    let (most, listed) = (query.most, query.listed);
+    in_shard(context, shard, query, move |search, tables| match starts(&search, listed) {
         None => search.list(tables, most),
         Some(starts) => search.list_at(tables, starts, most),
     })
@@ -121,8 +121,8 @@ pub async fn count_of_shard(
     shard: u16,
     query: &ListQuery,
 ) -> Result<(Counts, Option<Vec<u8>>), Reject> {
-    let of = query.of;
-    in_shard(context, shard, query, move |search, tables| match starts(&search, of) {
+    let listed = query.listed;
+    in_shard(context, shard, query, move |search, tables| match starts(&search, listed) {
         None => search.count(tables),
         Some(starts) => search.count_at(tables, starts),
     })
@@ -151,9 +151,9 @@ pub fn open_here(context: &NodeContext, namespace_id: &str) -> Option<i64> {
 }
 
 /// Behind what the rows of a list lie that has no index.
-fn starts(search: &Search<'_>, of: Listed) -> Option<Vec<Vec<u8>>> {
+fn starts(search: &Search<'_>, listed: Listed) -> Option<Vec<Vec<u8>>> {
     let namespace_id = search.namespace_id;
-    let start = |block: &u16| match of {
+    let start = |block: &u16| match listed {
         Listed::Workflows => None,
         Listed::Schedules => Some(schedule::rows::list_start(*block, namespace_id)),
         Listed::Activities => {
@@ -287,7 +287,7 @@ pub fn parse(context: &NodeContext, query: &ListQuery) -> Result<Filter, Reject>
         .map(|namespace| namespace.custom_attributes())
         .unwrap_or_default();
     let ListQuery { purpose, now, .. } = *query;
-    let subject = match query.of {
+    let subject = match query.listed {
         Listed::Workflows => Subject::Workflows,
         Listed::Schedules => return Filter::parse_for_schedules(purpose, &query.query, &attributes, now),
         Listed::Activities => Subject::Activities,

@@ -10,12 +10,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use everlog_engine::{
     base::{key::RunKey, reject::Reject, time::Time, token::TaskToken},
     cluster::{TaskQueueId, TaskQueueSettings},
-    deployment::{WorkerVersion, state::PolledQueue},
+    deployment::WorkerVersion,
     queue::{
         Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues, Refusal,
-        StickyWorkers, Task, TaskKey, place, polled_queue,
+        StickyWorkers, Task, TaskKey, place, routed,
     },
-    runs::request::Routed,
     shard::{Offer, OfferedTask},
     subject::SubjectRequest,
 };
@@ -474,7 +473,8 @@ impl Shell {
         let context = self.context.clone();
         let back = self.back.clone();
         tokio::spawn(async move {
-            let taken = take(&context, matched.take(routed(&context, &matched))).await;
+            let routed = routed(&context.deployments.read(), &matched);
+            let taken = take(&context, matched.take(routed)).await;
             if let Ok(Some(_)) = &taken {
                 let waited = context.clock.time().since(matched.task.queued_at);
                 context.work_metrics.task_started(matched.queue.kind, waited);
@@ -548,31 +548,6 @@ impl Shell {
         }
         let context = self.context.clone();
         tokio::spawn(async move { refused(&context, &task.key, reason).await });
-    }
-}
-
-/// What is known of versions when a worker takes a task.
-fn routed(context: &NodeContext, matched: &Match) -> Routed {
-    let Match { queue: key, task, .. } = matched;
-    let placement = &task.placement;
-    let is_sticky = key.kind == QueueKind::Sticky;
-    let name = if is_sticky { &placement.normal_queue } else { &*key.name };
-    let queue = polled_queue(name, key.kind);
-    let directory = context.deployments.read();
-    let target = directory.target(&key.namespace_id, &queue, &task.key.run.workflow.workflow_id, placement);
-    let version = key.version.as_deref();
-    // A run that comes to the worker's version has to find its own queue there.
-    let own = if placement.normal_queue.is_empty() { &*key.name } else { &placement.normal_queue };
-    let own = polled_queue(own, QueueKind::Workflow);
-    let lacks = |version: Option<&WorkerVersion>, queue: &PolledQueue| {
-        version.is_some_and(|version| !directory.has_queue(&key.namespace_id, version, queue))
-    };
-    let independent = lacks(placement.version.as_ref(), &queue) || lacks(version, &own);
-    Routed {
-        version: version.cloned(),
-        revision: target.revision.max(placement.revision),
-        target: target.version,
-        independent,
     }
 }
 

@@ -4,21 +4,49 @@ use std::sync::Arc;
 
 use everlog_proto::api::enums::v1::TaskQueueType;
 
-use super::{QueueKey, QueueKind, Task};
-use crate::deployment::{Directory, WorkerVersion, state::PolledQueue};
+use super::{Match, QueueKey, QueueKind, Task};
+use crate::{
+    deployment::{Directory, WorkerVersion, state::PolledQueue},
+    runs::request::Routed,
+};
 
 /// The lane of a task in this queue, as a [`QueueKey`] names it. None if the task has to leave a sticky queue.
 pub fn place(directory: &Directory, key: &QueueKey, task: &Task) -> Option<Option<Arc<WorkerVersion>>> {
     let placement = &task.placement;
-    let is_sticky = key.kind == QueueKind::Sticky;
-    let name = if is_sticky { &placement.normal_queue } else { &*key.name };
-    let queue = polled_queue(name, key.kind);
+    let queue = queue_of(key, task);
     let is_activity = key.kind == QueueKind::Activity;
     let workflow_id = &task.key.run.workflow.workflow_id;
     let lane = directory.lane(&key.namespace_id, &queue, workflow_id, is_activity, placement);
     // A worker's own queue holds runs that are on its version: those that move on leave it.
-    let stays = !is_sticky || lane == placement.version;
+    let stays = key.kind != QueueKind::Sticky || lane == placement.version;
     stays.then(|| lane.map(Arc::new))
+}
+
+/// What is known of versions when a worker takes a task.
+pub fn routed(directory: &Directory, matched: &Match) -> Routed {
+    let Match { queue: key, task, .. } = matched;
+    let placement = &task.placement;
+    let queue = queue_of(key, task);
+    let target = directory.target(&key.namespace_id, &queue, &task.key.run.workflow.workflow_id, placement);
+    let version = key.version.as_deref();
+    // A run that comes to the worker's version has to find its own queue there.
+    let own = if placement.normal_queue.is_empty() { &*key.name } else { &placement.normal_queue };
+    let own = polled_queue(own, QueueKind::Workflow);
+    let lacks = |version: Option<&WorkerVersion>, queue: &PolledQueue| {
+        version.is_some_and(|version| !directory.has_queue(&key.namespace_id, version, queue))
+    };
+    let independent = lacks(placement.version.as_ref(), &queue) || lacks(version, &own);
+    Routed {
+        version: version.cloned(),
+        revision: target.revision.max(placement.revision),
+        target: target.version,
+        independent,
+    }
+}
+
+fn queue_of(key: &QueueKey, task: &Task) -> PolledQueue {
+    let name = if key.kind == QueueKind::Sticky { &task.placement.normal_queue } else { &*key.name };
+    polled_queue(name, key.kind)
 }
 
 /// A queue as deployments name it: sticky ones are those that they stand for.
