@@ -161,15 +161,33 @@ impl Frontend {
                     .max_decoding_message_size(OPEN_REQUEST_BYTES_MAX)
             };
         }
-        let mut routes = Routes::builder();
-        routes
+        // A few bytes ask for a large answer, which waits in memory until it is read: that is not for strangers.
+        let shared = self.shared.clone();
+        let with_a_role = middleware::from_fn(move |request: Request, next: Next| {
+            let (shared, (head, body)) = (shared.clone(), request.into_parts());
+            async move {
+                let remote = Remote::of(&head.extensions);
+                match Caller::authenticate(
+                    &shared,
+                    "ServerReflectionInfo",
+                    Need::AnyRole,
+                    &head.headers,
+                    &remote,
+                )
+                .await
+                {
+                    Ok(_) => next.run(Request::from_parts(head, body)).await,
+                    Err(status) => status.into_http(),
+                }
+            }
+        });
+        let reflecting = Routes::new(compressed!(reflection().build_v1()?))
+            .add_service(compressed!(reflection().build_v1alpha()?));
+        Ok(Routes::from(reflecting.into_axum_router().route_layer(with_a_role))
             .add_service(WorkflowApi::public(self.shared.clone()))
             .add_service(OperatorApi::public(self.shared.clone()))
             .add_service(EventApi::public(self.shared.clone()))
-            .add_service(TestApi::public(self.shared.clone()))
-            .add_service(compressed!(reflection().build_v1()?))
-            .add_service(compressed!(reflection().build_v1alpha()?));
-        Ok(routes.routes())
+            .add_service(TestApi::public(self.shared.clone())))
     }
 
     pub fn system_endpoint(&self) -> SystemEndpoint {

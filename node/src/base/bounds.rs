@@ -7,7 +7,7 @@ pub use everlog_engine::shard::ENTRY_BYTES_MAX;
 use everlog_engine::shard::{ENTRY_BYTES_FULL, REQUEST_FACTS_BYTES_MAX};
 use everlog_raft_store::RECORD_BYTES_MAX;
 
-/// Of a request to health or reflection, which anybody may send.
+/// Of a request to health, which anybody may send, or to reflection.
 pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;
 /// A message of a client, before and after decompression.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;

@@ -25,7 +25,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use hyper::{
     body::{Body, Incoming},
     service::service_fn,
@@ -47,7 +47,7 @@ use tokio::{
 };
 
 use super::edge::OwnCalls;
-use super::strangers::{Allowance, Metered, Strangers};
+use super::strangers::{Metered, Strangers};
 use crate::base::metrics::Metrics;
 use crate::base::risen;
 use crate::base::tls::{self, Remote, Stream, Tls};
@@ -232,7 +232,7 @@ impl Connections {
                     tokio::spawn(async move {
                         let refuse = async {
                             if let Ok((stream, remote)) = refusing.greet(socket, from).await {
-                                refusing.run(Metered::new(stream, Arc::default()), remote, from).await;
+                                refusing.run(Metered::new(stream), remote, from).await;
                             }
                         };
                         let _ = timeout(REFUSAL_TIMEOUT, refuse).await;
@@ -272,9 +272,10 @@ where
         let place = self.places.silent().remove(&number);
         if let (Some((stream, remote)), Some(Silent { place, .. })) = (greeted, place) {
             let (places, accepted) = (self.places.clone(), remote.accepted.clone());
-            let allowance = Arc::<Allowance>::default();
+            let stream = Metered::new(stream);
+            let allowance = stream.allowance();
             // Boxed: a connection that is silent has no use for so much memory.
-            let running = Box::pin(self.run(Metered::new(stream, allowance.clone()), remote, from));
+            let running = Box::pin(self.run(stream, remote, from));
             tokio::select! {
                 () = running => {}
                 () = places.strangers.evicted(&allowance, &accepted) => {}
@@ -314,8 +315,12 @@ where
         let Self { http, answer, places, mut stop, age, .. } = self;
         let welcome = Arc::new(());
         let remote = Remote { connection: Arc::downgrade(&welcome), ..remote };
-        let calls = OwnCalls::default();
+        let (calls, allowance) = (OwnCalls::default(), socket.allowance());
         let answer = move |mut request: Request<Incoming>| {
+            // HTTP/1 has one request at a time.
+            if request.version() < Version::HTTP_2 {
+                allowance.renew();
+            }
             request.extensions_mut().insert(remote.clone());
             request.extensions_mut().insert(calls.clone());
             answer(request)
@@ -533,6 +538,22 @@ mod tests {
             strangers.push(stranger);
         }
         assert_eq!(hears(&mut strangers[0]).await, "");
+    }
+
+    #[tokio::test]
+    async fn strangers_who_ask_one_thing_at_a_time_are_served_for_ever() {
+        let (address, _stop) = serve(http1(), 100).await;
+        let asks = format!("GET / HTTP/1.1\r\nhost: x\r\ncookie: {}\r\n\r\n", "x".repeat(3_000));
+        let mut strangers = Vec::new();
+        for _ in 0..40 {
+            strangers.push(says(address, b"").await);
+        }
+        for _ in 0..5 {
+            for stranger in &mut strangers {
+                stranger.write_all(asks.as_bytes()).await.expect("written");
+                assert_eq!(hears(stranger).await, "hello");
+            }
+        }
     }
 
     #[tokio::test]

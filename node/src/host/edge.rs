@@ -46,8 +46,8 @@ const METADATA_BYTES_MAX_OF_ALL: usize = 256 << 20;
 const OWN_CALLS_MAX: usize = 200;
 /// Further calls of all connections together.
 const SHARED_CALLS_MAX: usize = 100_000;
-/// Health and reflection, which anybody may call. They get none of those.
-const OPEN_SERVICES: &str = "/grpc.";
+/// Anybody may call it, so it gets none of those.
+const HEALTH_SERVICE: &str = "/grpc.health.";
 
 /// Calls whose empty answer says that there was nothing to do.
 const POLLS: [&str; 3] = ["PollWorkflowTaskQueue", "PollActivityTaskQueue", "PollNexusTaskQueue"];
@@ -81,7 +81,7 @@ impl Edge {
 
     fn place_for<B>(&self, request: &http::Request<B>) -> Result<OwnedSemaphorePermit, Status> {
         let own = request.extensions().get::<OwnCalls>().map(|own| &own.0);
-        let shared = (!request.uri().path().starts_with(OPEN_SERVICES)).then_some(&self.shared_calls);
+        let shared = (!request.uri().path().starts_with(HEALTH_SERVICE)).then_some(&self.shared_calls);
         let place = own.into_iter().chain(shared).find_map(|room| room.clone().try_acquire_owned().ok());
         place.ok_or_else(|| too_many("too many calls are under way at this node"))
     }

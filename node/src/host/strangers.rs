@@ -12,7 +12,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     task::{Context, Poll, ready},
     time::Duration,
@@ -32,7 +32,7 @@ const STRANGERS_MAX: usize = 1_024;
 /// What is read from a stranger without a permit: enough for a first call with a usual token.
 const ALLOWANCE_BYTES: usize = 8 << 10;
 const PERMITS_MAX: usize = 16;
-/// When no permit is left, a stranger who has had one for so long is sent away.
+/// When others wait for a permit, a stranger who has had one for so long is sent away.
 const PERMIT_TIME: Duration = Duration::from_secs(2);
 
 /// The strangers of one port.
@@ -42,6 +42,8 @@ pub(super) struct Strangers {
     present: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
     next: AtomicU64,
     permits: Semaphore,
+    /// Who waits for a permit holds a clone.
+    waiting: Arc<()>,
 }
 
 /// Takes a stranger off the list, however its stay ends.
@@ -50,12 +52,12 @@ struct Listed<'a>(&'a Strangers, u64);
 /// A connection that is read as far as its allowance goes.
 pub(super) struct Metered {
     stream: Box<dyn Stream>,
-    left_bytes: usize,
     allowance: Arc<Allowance>,
 }
 
 #[derive(Default)]
 pub(super) struct Allowance {
+    used_bytes: AtomicUsize,
     used_up: Notify,
     is_lifted: AtomicBool,
     reader: AtomicWaker,
@@ -64,7 +66,13 @@ pub(super) struct Allowance {
 impl Strangers {
     pub(super) fn new(places: usize) -> Self {
         let max = STRANGERS_MAX.min(places.div_ceil(2));
-        Self { max, present: Mutex::default(), next: AtomicU64::new(0), permits: Semaphore::new(PERMITS_MAX) }
+        Self {
+            max,
+            present: Mutex::default(),
+            next: AtomicU64::new(0),
+            permits: Semaphore::new(PERMITS_MAX),
+            waiting: Arc::default(),
+        }
     }
 
     /// Resolves when the connection must be closed: never, once it is `accepted`.
@@ -72,10 +80,12 @@ impl Strangers {
         let (listed, displaced) = self.list();
         let overstayed = async {
             allowance.used_up.notified().await;
+            let waits = self.waiting.clone();
             let _permit = self.permits.acquire().await;
+            drop(waits);
             allowance.lift();
             sleep(PERMIT_TIME).await;
-            while self.permits.available_permits() > 0 {
+            while Arc::strong_count(&self.waiting) == 1 {
                 sleep(PERMIT_TIME).await;
             }
         };
@@ -112,6 +122,12 @@ impl Drop for Listed<'_> {
 }
 
 impl Allowance {
+    /// For a connection that has nothing left of what it sent before.
+    pub(super) fn renew(&self) {
+        self.used_bytes.store(0, Ordering::Relaxed);
+        self.reader.wake();
+    }
+
     fn lift(&self) {
         self.is_lifted.store(true, Ordering::Release);
         self.reader.wake();
@@ -123,29 +139,34 @@ impl Allowance {
 }
 
 impl Metered {
-    pub(super) fn new(stream: Box<dyn Stream>, allowance: Arc<Allowance>) -> Self {
-        Self { stream, left_bytes: ALLOWANCE_BYTES, allowance }
+    pub(super) fn allowance(&self) -> Arc<Allowance> {
+        self.allowance.clone()
+    }
+
+    pub(super) fn new(stream: Box<dyn Stream>) -> Self {
+        Self { stream, allowance: Arc::default() }
     }
 }
 
 impl AsyncRead for Metered {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context, into: &mut ReadBuf) -> Poll<io::Result<()>> {
-        let Self { stream, left_bytes, allowance } = self.get_mut();
-        if *left_bytes == 0 && !allowance.is_lifted() {
+        let Self { stream, allowance } = self.get_mut();
+        let left_bytes = ALLOWANCE_BYTES - allowance.used_bytes.load(Ordering::Relaxed);
+        if left_bytes == 0 && !allowance.is_lifted() {
             allowance.reader.register(context.waker());
             allowance.used_up.notify_one();
         }
         if allowance.is_lifted() {
             return Pin::new(stream).poll_read(context, into);
         }
-        if *left_bytes == 0 {
+        if left_bytes == 0 {
             return Poll::Pending;
         }
-        let mut part = ReadBuf::new(into.initialize_unfilled_to(into.remaining().min(*left_bytes)));
+        let mut part = ReadBuf::new(into.initialize_unfilled_to(into.remaining().min(left_bytes)));
         ready!(Pin::new(stream).poll_read(context, &mut part))?;
         let bytes = part.filled().len();
         into.advance(bytes);
-        *left_bytes -= bytes;
+        allowance.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }
@@ -178,8 +199,6 @@ impl AsyncWrite for Metered {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicUsize;
-
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
         task::JoinHandle,
@@ -203,8 +222,8 @@ mod tests {
             let (accepted, read_bytes) = (Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)));
             let (strangers, signal, count) = (strangers.clone(), accepted.clone(), read_bytes.clone());
             let served = tokio::spawn(async move {
-                let allowance = Arc::<Allowance>::default();
-                let mut stream = Metered::new(Box::new(stream), allowance.clone());
+                let mut stream = Metered::new(Box::new(stream));
+                let allowance = stream.allowance();
                 let reading = async {
                     while let Ok(bytes @ 1..) = stream.read(&mut [0; 5_000]).await {
                         count.fetch_add(bytes, Ordering::Relaxed);
@@ -252,18 +271,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn much_is_read_from_few_strangers_and_from_all_others() {
         let (strangers, mut holders) = (Arc::new(Strangers::new(1_000)), Vec::new());
-        holders.push(Connection::sends(&strangers, MUCH_BYTES).await);
-        sleep(10 * PERMIT_TIME).await;
-        for _ in 1..PERMITS_MAX {
+        for _ in 0..PERMITS_MAX {
             holders.push(Connection::sends(&strangers, MUCH_BYTES).await);
         }
+        sleep(10 * PERMIT_TIME + PERMIT_TIME / 2).await;
         assert!(holders.iter().all(|holder| holder.read() == Some(MUCH_BYTES)));
         let waits = Connection::sends(&strangers, MUCH_BYTES).await;
         let known = Connection::sends(&strangers, MUCH_BYTES).await;
         assert_eq!([waits.read(), known.read()], [Some(ALLOWANCE_BYTES); 2]);
         known.accept().await;
         assert_eq!([waits.read(), known.read()], [Some(ALLOWANCE_BYTES), Some(MUCH_BYTES)]);
-        sleep(PERMIT_TIME * 3 / 2).await;
+        sleep(PERMIT_TIME).await;
         assert_eq!(
             [holders[0].read(), waits.read(), known.read()],
             [None, Some(MUCH_BYTES), Some(MUCH_BYTES)]

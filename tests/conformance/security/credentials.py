@@ -39,6 +39,15 @@ def claims(site):
 
 
 @case
+def reflection_needs_a_role(site):
+    list_services = b"\x3a\x00"
+    for version in ("v1", "v1alpha"):
+        path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
+        equal(site.caller().code(path), DENIED.code, version)
+        assert b"WorkflowService" in site.holder(READ).send(path, list_services), version
+
+
+@case
 def issuer_changes_its_keys(site):
     site.issuer.keys["next"] = ("ES256", NEW_KEY["ES256"]())
     caller = site.holder(READ, kid="next")
