@@ -2,8 +2,8 @@
 //!
 //! A port has a number of places. A connection that has not said yet what it wants keeps its place for ten seconds at
 //! most, and gives it up at once when the port is full and somebody new comes: so silence, however much of it, keeps
-//! nobody out. Nor do those who speak without a right to (`strangers.rs`). When all places are taken by connections that
-//! speak, the next caller is told so, in its own protocol.
+//! nobody out. Nor do those who speak without a right to (`strangers.rs`). When all places are taken by connections
+//! that speak, the next caller is told so, in its own protocol.
 //!
 //! Connections that have not said it take turns, one step at a time (`Places::in_turns`). So a flood of handshakes
 //! slows down other handshakes, and not the calls of those who are in.

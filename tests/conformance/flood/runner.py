@@ -1,7 +1,7 @@
 """Makes each attack while one caller starts workflows, and new callers connect.
 
-A case fails if a start does, or a new caller finds no place. Times and memory are only printed. A second node, the control,
-gets the same starts and no attack: it shows what the machine and the starts themselves account for.
+A case fails if a start does, or a new caller finds no place. Times and memory are only printed. A second node, the
+control, gets the same starts and no attack: it shows what the machine and the starts themselves account for.
 """
 
 import concurrent.futures
