@@ -241,9 +241,16 @@ pub async fn answer(context: &NodeContext, asked: Asked) -> Result<Vec<Shown>, R
 /// All that is set apart: in this node's shards, and as the leaders of the others tell.
 async fn of_cluster(context: &NodeContext) -> Result<Vec<(u16, Arc<Apart>)>, Reject> {
     let mut all = context.register.all();
-    for shard in context.router.shards().filter(|shard| context.tables.is_hollow((*shard).into())) {
+    let others = context.router.shards().filter(|shard| context.tables.is_hollow((*shard).into())).collect();
+    all.extend(of_leaders(context, others).await?);
+    Ok(all)
+}
+
+async fn of_leaders(context: &NodeContext, shards: Vec<u16>) -> Result<Vec<(u16, Arc<Apart>)>, Reject> {
+    let mut all = Vec::new();
+    for shard in shards {
         let NodeReply::SetApart(found) =
-            messages::send(context, shard, NodeMessage::SetApart { shard }).await?
+            ask_leader(context, shard, || NodeMessage::SetApart { shard }).await?
         else {
             return Err(misfit());
         };
@@ -283,8 +290,16 @@ async fn orders(context: &NodeContext, action: Action, named: &Named) -> Result<
         let (reason, at) = ("an operator wanted it".to_owned(), context.clock.time());
         return Ok(vec![Order::SetApart { subject, reason, at }]);
     }
-    let known = of_cluster(context).await?.into_iter().map(|(_, apart)| apart.subject.clone());
-    let meant: Vec<Subject> = known.filter(|subject| shown(context, subject) == *named).collect();
+    let among = |all: Vec<(u16, Arc<Apart>)>| -> Vec<Subject> {
+        let subjects = all.into_iter().map(|(_, apart)| apart.subject.clone());
+        subjects.filter(|subject| shown(context, subject) == *named).collect()
+    };
+    let mut meant = among(of_cluster(context).await?);
+    if meant.is_empty() {
+        // This node may be behind, as just after its start.
+        let shards = context.router.shards().collect();
+        meant = among(of_leaders(context, shards).await?);
+    }
     if meant.is_empty() {
         return Err(Reject::NotFound(format!("{} {:?} is not set apart", named.what, named.id)));
     }
@@ -298,16 +313,9 @@ async fn orders(context: &NodeContext, action: Action, named: &Named) -> Result<
 /// Past the shard's own task, which may hang with this very subject.
 async fn carry_out(context: &NodeContext, order: Order) -> Result<(), Reject> {
     let shard = context.cluster.borrow().shard_of(order.subject().slot()).unwrap_or_default();
-    let deadline = Instant::now() + LEADER_TIMEOUT;
-    let index = loop {
-        match messages::send(context, shard, NodeMessage::Order { shard, order: order.clone() }).await {
-            Ok(NodeReply::Index(index)) => break index,
-            Ok(_) => return Err(misfit()),
-            // The leader changes. An order that arrives twice takes effect once.
-            Err(Reject::Unavailable(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
-            Err(reject) => return Err(reject),
-        }
-    };
+    // An order that arrives twice takes effect once.
+    let message = || NodeMessage::Order { shard, order: order.clone() };
+    let NodeReply::Index(index) = ask_leader(context, shard, message).await? else { return Err(misfit()) };
     // Whoever asked wants to see it at once, here.
     let group = context.groups.get(u64::from(shard)).map_err(|_| no_leader())?;
     let applied = async {
@@ -317,6 +325,21 @@ async fn carry_out(context: &NodeContext, order: Order) -> Result<(), Reject> {
     };
     let behind = |_| Reject::Unavailable("it is done, but this node is behind".into());
     tokio::time::timeout(CATCH_UP_TIMEOUT, applied).await.map_err(behind)
+}
+
+/// Asks again while the leader changes.
+async fn ask_leader(
+    context: &NodeContext,
+    shard: u16,
+    message: impl Fn() -> NodeMessage,
+) -> Result<NodeReply, Reject> {
+    let deadline = Instant::now() + LEADER_TIMEOUT;
+    loop {
+        match messages::send(context, shard, message()).await {
+            Err(Reject::Unavailable(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
+            answer => return answer,
+        }
+    }
 }
 
 /// Returns the index of the order in the log.
