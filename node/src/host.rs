@@ -317,6 +317,7 @@ pub async fn run(
         removed = neighbours::watch(&folder, &peers, &fitness) => removed.err().map(anyhow::Error::from),
         () = balancing => None,
         () = raft::inform_observers(&groups, &peers) => None,
+        () = raft::fail_over(&groups, &peers) => None,
         () = groups.log_leaders() => None,
         error = watch_feature_level(&folder, &node.identity) => Some(error),
         () = comparing => None,

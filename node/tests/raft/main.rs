@@ -54,6 +54,24 @@ fn a_dead_leader_is_replaced_and_comes_back() {
 }
 
 #[test]
+fn a_leader_whose_process_has_ended_is_not_waited_for() {
+    let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
+    let (leader, term) = cluster.leader(0);
+    for follower in cluster.ids().into_iter().filter(|id| *id != leader) {
+        cluster.stop(follower).expect("stops");
+        // Longer than this test waits.
+        let raft = &mut cluster.configs[follower as usize - 1].raft;
+        (raft.election_min_ms, raft.election_max_ms) = (50_000, 60_000);
+        cluster.start_node(follower).expect("starts again");
+        cluster.wait_ready();
+        let peers = &cluster.running(follower).node.peers;
+        wait_until("it hears the leader", || peers.up_for(leader, Duration::from_millis(500)));
+    }
+    cluster.kill(leader);
+    assert!(cluster.propose_anywhere(0, "after").0.term > term);
+}
+
+#[test]
 fn proposals_are_fenced_by_their_term() {
     let cluster = Cluster::start(3, |_| {});
     let (leader, term) = cluster.leader(0);

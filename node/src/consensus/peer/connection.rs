@@ -135,7 +135,10 @@ pub(super) async fn within<T>(
 pub(super) fn explained<T>(outcome: Result<T, Status>) -> Result<T, Status> {
     outcome.map_err(|status| {
         if is_caused_by::<tonic::ConnectError>(&status) {
-            not_applied(format!("the node could not be reached: {}", root_cause(&status)))
+            let mut unreached =
+                not_applied(format!("the node could not be reached: {}", root_cause(&status)));
+            unreached.set_source(Arc::new(status));
+            unreached
         } else if is_transport(&status) {
             Status::unavailable(format!("the connection to the node broke: {}", root_cause(&status)))
         } else {
@@ -149,15 +152,18 @@ fn is_transport(status: &Status) -> bool {
     is_caused_by::<tonic::transport::Error>(status) || is_caused_by::<std::io::Error>(status)
 }
 
+/// Whether the node's machine answered that no process has the port.
+pub(super) fn nobody_listens(status: &Status) -> bool {
+    let mut errors = causes(status).filter_map(|cause| cause.downcast_ref::<io::Error>());
+    errors.any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
 fn is_caused_by<E: std::error::Error + 'static>(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if error.is::<E>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    causes(status).any(|cause| cause.is::<E>())
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(status), |&error| error.source())
 }
 
 /// The innermost reason, which is the one that helps.

@@ -91,7 +91,13 @@ struct Line {
 #[derive(Debug)]
 enum LinkState {
     Up(Instant),
-    Down { since: Instant, why: String },
+    Down { since: Instant, why: String, nobody_listens: bool },
+}
+
+impl LinkState {
+    fn down(why: String) -> Self {
+        Self::Down { since: Instant::now(), why, nobody_listens: false }
+    }
 }
 
 struct Outgoing {
@@ -104,8 +110,7 @@ impl Link {
     pub(super) fn start(me: Identity, node: u64, channel: Channel, clock: Clock, metrics: Metrics) -> Self {
         let line = |control: Option<&Line>| {
             let (outgoing, requests) = mpsc::channel(QUEUE_MAX);
-            let (publish, state) =
-                watch::channel(LinkState::Down { since: Instant::now(), why: "not tried yet".to_owned() });
+            let (publish, state) = watch::channel(LinkState::down("not tried yet".to_owned()));
             let task = Task {
                 me: me.clone(),
                 node,
@@ -117,6 +122,7 @@ impl Link {
                 control: control.map(|line| line.state.clone()),
                 start: None,
                 is_refused: false,
+                nobody_listens: false,
             };
             // The task ends when the last handle is dropped.
             tokio::spawn(task.run());
@@ -187,6 +193,19 @@ impl Link {
         self.up_for(Duration::ZERO)
     }
 
+    /// Resolves when the node has been heard, and its machine then refuses connections.
+    pub async fn process_ended(&self) {
+        let mut state = self.control.state.clone();
+        let has_ended = state.wait_for(|state| matches!(state, LinkState::Up(_))).await.is_ok()
+            && state
+                .wait_for(|state| matches!(state, LinkState::Down { nobody_listens: true, .. }))
+                .await
+                .is_ok();
+        if !has_ended {
+            std::future::pending().await
+        }
+    }
+
     /// Resolves when the stream has been down for so long, or will never be up again.
     pub(super) async fn down_for(&self, at_least: Duration) {
         let mut state = self.control.state.clone();
@@ -214,6 +233,8 @@ struct Task {
     start: Option<u64>,
     /// The node answers, and will not speak to this one.
     is_refused: bool,
+    /// Its machine has refused the last connection.
+    nobody_listens: bool,
 }
 
 /// Why a session ended.
@@ -231,7 +252,7 @@ impl Task {
                 if !self.refuse_until(tokio::time::sleep(HINDERED_PAUSE), &why).await {
                     return;
                 }
-                self.set(LinkState::Down { since: Instant::now(), why });
+                self.set(LinkState::down(why));
             }
             let opened = match self.open().await {
                 Ok(Some((frames, answers))) => {
@@ -248,7 +269,7 @@ impl Task {
             let End::Lost(why) = opened else { return };
             let (since, news) = match &*self.state.borrow() {
                 LinkState::Up(_) => (Instant::now(), true),
-                LinkState::Down { since, why: before } => (*since, *before != why),
+                LinkState::Down { since, why: before, .. } => (*since, *before != why),
             };
             if news && self.control.is_none() && self.is_refused {
                 tracing::warn!(
@@ -259,7 +280,7 @@ impl Task {
             } else if news && self.control.is_none() {
                 tracing::info!(node = self.node, why, "peer not connected");
             }
-            self.set(LinkState::Down { since, why: why.clone() });
+            self.set(LinkState::Down { since, why: why.clone(), nobody_listens: self.nobody_listens });
             if !self.refuse_until(tokio::time::sleep(self.clock.jitter(backoff)), &why).await {
                 return;
             }
@@ -298,6 +319,7 @@ impl Task {
             tokio::select! {
                 opened = &mut open => {
                     self.is_refused = opened.as_ref().is_err_and(|it| it.code() == tonic::Code::FailedPrecondition);
+                    self.nobody_listens = opened.as_ref().is_err_and(connection::nobody_listens);
                     let answers = opened.map_err(|status| status.message().to_owned())?.into_inner();
                     return Ok(Some((frames, answers)));
                 }

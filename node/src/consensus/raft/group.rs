@@ -11,6 +11,7 @@ use everlog_raft_store::{KeyRange, Machine, Member, Payload, StateMachine, Table
 use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::impls::ProgressResponder;
+use openraft::raft::TransferLeaderRequest;
 use openraft::storage::RaftStateMachine as _;
 use openraft::{Instant as _, ReadPolicy, ServerState};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
@@ -316,6 +317,24 @@ impl Group {
         let trigger = self.inner.raft.trigger();
         // Not told in time, it is silent all the same.
         let _ = tokio::time::timeout(RESIGN_TIMEOUT, trigger.transfer_leader(to)).await;
+    }
+
+    /// Lets this follower vote for others than its leader, for the rest of the term.
+    pub(super) async fn end_lease(&self, leader: u64) {
+        let vote = self.vote();
+        if vote.committed && wire::vote_node(&vote) == leader {
+            // The library ends a lease only for a transfer. One from the leader to itself does nothing else.
+            let transfer = TransferLeaderRequest::new(vote, leader, None);
+            // A group that has stopped ends the node.
+            let _ = self.inner.raft.handle_transfer_leader(transfer).await;
+        }
+    }
+
+    /// Asks for pre-votes now, if this node may be elected and holds to no leader.
+    pub(super) async fn stand(&self) {
+        if self.may_stand() {
+            let _ = self.inner.raft.trigger().elect(true).await;
+        }
     }
 
     /// Whether this node gave up the leadership of the term that it still knows as the latest.
