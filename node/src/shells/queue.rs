@@ -16,7 +16,6 @@ use everlog_engine::{
         StickyWorkers, Task, TaskKey, place, routed,
     },
     shard::{Offer, OfferedTask},
-    subject::SubjectRequest,
 };
 use everlog_proto::api::enums::v1::TaskQueueType;
 use tokio::{
@@ -31,6 +30,7 @@ use crate::{
         context::NodeContext,
         messages::{self, HandedOut, NodeMessage, NodeReply},
         nexus::NexusDispatch,
+        router::Place,
     },
 };
 
@@ -43,6 +43,9 @@ use nexus::NexusRequests;
 const INBOX_MAX: usize = 64 * 1024;
 /// Offers and takes on their way to other nodes.
 const REMOTE_CALLS_MAX: usize = 4096;
+/// A take that was not answered is repeated for so long, with such pauses.
+const NEXT_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+const NEXT_LEADER_PAUSE: Duration = Duration::from_millis(50);
 /// How often the figures of backlogs are renewed.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 const IDLE_WAKE: Duration = Duration::from_secs(60);
@@ -473,8 +476,7 @@ impl Shell {
         let context = self.context.clone();
         let back = self.back.clone();
         tokio::spawn(async move {
-            let routed = routed(&context.deployments.read(), &matched);
-            let taken = take(&context, matched.take(routed)).await;
+            let taken = take(&context, &matched).await;
             if let Ok(Some(_)) = &taken {
                 let waited = context.clock.time().since(matched.task.queued_at);
                 context.work_metrics.task_started(matched.queue.kind, waited);
@@ -565,12 +567,29 @@ fn configs(settings: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>) -> BTreeMap
 }
 
 /// Asks the shard of a matched task to hand it out. None: it is no longer owed.
-async fn take(context: &NodeContext, take: SubjectRequest) -> Result<Option<HandedOut>, Reject> {
-    let shard = context.router.shard_of_slot(take.subject().slot());
-    let Some(message) = NodeMessage::take(take) else { return Ok(None) };
-    match messages::send(context, shard, message).await? {
-        NodeReply::Task(task) => Ok(Some(task.into())),
-        _ => Ok(None),
+///
+/// A leader that is lost may have written that an activity was started. The next one then hands it to this poller
+/// alone, so it is asked as well: else the attempt, and its slot, would wait for their time-out.
+async fn take(context: &NodeContext, matched: &Match) -> Result<Option<HandedOut>, Reject> {
+    let routed = routed(&context.deployments.read(), matched);
+    let mut repeat_until = None;
+    loop {
+        let take = matched.take(routed.clone());
+        let shard = context.router.shard_of_slot(take.subject().slot());
+        let Some(message) = NodeMessage::take(take) else { return Ok(None) };
+        let has_leader = !matches!(context.router.place(shard), Place::Nowhere { .. });
+        match messages::send(context, shard, message).await {
+            Ok(NodeReply::Task(task)) => return Ok(Some(task.into())),
+            Ok(_) => return Ok(None),
+            Err(lost @ Reject::Unavailable(_)) if matched.queue.kind == QueueKind::Activity => {
+                let patience = if has_leader { NEXT_LEADER_TIMEOUT } else { Duration::ZERO };
+                if *repeat_until.get_or_insert(Instant::now() + patience) <= Instant::now() {
+                    return Err(lost);
+                }
+                tokio::time::sleep(NEXT_LEADER_PAUSE).await;
+            }
+            Err(reject) => return Err(reject),
+        }
     }
 }
 

@@ -56,6 +56,8 @@ struct Seen {
     begun: BTreeMap<String, Instant>,
     /// Times in which something surely ran.
     spans: Vec<(Instant, Instant)>,
+    /// Attempts that timed out. Each kept a slot from others.
+    timed_out: i32,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -277,6 +279,7 @@ impl Line {
                 .into_inner();
         let Some(started) = task.started_time else { return Ok(()) };
         let begun = Instant::now();
+        self.seen().timed_out += task.attempt - 1;
         sleep(self.work).await;
         let ended = Instant::now();
         // After a stall the attempt may have timed out, and its slot be another's. Clocks of nodes differ a little.
@@ -358,10 +361,11 @@ impl Line {
             spans.iter().map(|(begun, ended)| (*ended).min(until).duration_since(*begun)).sum();
         let used = busy.div_duration_f64(until.duration_since(first)) / self.limit as f64;
         println!(
-            "{}: {} ran, at most {most} at once, {:.0} % of the slots in use",
+            "{}: {} ran, at most {most} at once, {:.0} % of the slots in use, {} attempts timed out",
             self.name,
             spans.len(),
-            100.0 * used
+            100.0 * used,
+            self.seen().timed_out
         );
         (most, used)
     }
