@@ -56,9 +56,10 @@ def operation_of_a_workflow(t, **fields):
     t.start()
     t.step(schedule_operation(t))
     task = poll_nexus(t)
-    start_handler(t, [callback_of(task)], **fields)
     go_on(t, task)
     t.until_event("NEXUS_OPERATION_STARTED")
+    # Only now, or the time-out of the workflow could overtake the start of the operation.
+    start_handler(t, [callback_of(task)], **fields)
 
 
 def callbacks(t, name=HANDLER, run_id=""):
@@ -181,8 +182,8 @@ def told_to_nobody(t):
     # No handler is called in the last second and a half.
     t.step(schedule_operation(t, schedule_to_close_timeout=seconds(AMPLE + 1.5)))
     task = poll_nexus(t)
-    start_handler(t, [callback_of(task)])
     go_on(t, task)
+    start_handler(t, [callback_of(task)])
     t.until_event("NEXUS_OPERATION_TIMED_OUT")
     handler_step(t, complete_workflow("late"))
     t.until(lambda: callbacks(t)[0].state == FAILED, "the callback to fail")
