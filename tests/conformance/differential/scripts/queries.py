@@ -245,7 +245,7 @@ def not_ready(t):
     t.terminate()
     t.ask().join()
     t.start(t.other("delayed"), workflow_start_delay=seconds(60))
-    t.ask(workflow_id=t.other("delayed"), timeout=3).join()
+    t.ask(workflow_id=t.other("delayed")).join()
 
 
 @script

@@ -1,6 +1,6 @@
 """Completion callbacks of updates: an update carries out a Nexus operation."""
 
-from ..case import AMPLE, script
+from ..case import script
 from ..commands import (
     accept,
     at,
@@ -24,6 +24,7 @@ from .callbacks import (
     link_of,
     start_handler,
 )
+from .lengths import refused_or_admitted
 
 
 def operations(t, count=1, are_started=True, **fields):
@@ -261,9 +262,10 @@ def without_a_request_id(t):
     t.note("offered", t.quiet("DescribeNamespace").namespace_info.capabilities.workflow_update_callbacks)
 
 
-@script(seconds=3 * AMPLE)
+@script
 def address_is_not_allowed(t):
     """The judge checks the addresses of a start's callbacks, and not those of an update's."""
     t.start()
     callback = {"nexus": {"url": "http://elsewhere.invalid"}}
-    t.update(request={**update_body(), "request_id": "r", "completion_callbacks": [callback]}, timeout=AMPLE).join()
+    update = {"request": {**update_body(), "request_id": "r", "completion_callbacks": [callback]}}
+    refused_or_admitted(t, t.update(**update), t.id, update)
