@@ -1,6 +1,6 @@
 """The shortest stories: one start, one task, one end."""
 
-from ..case import AMPLE, script
+from ..case import script
 from ..commands import complete_workflow, schedule_activity, start_timer
 
 
@@ -24,10 +24,13 @@ def one_activity(t):
     t.step(complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=2)
 def one_timer(t):
     """A timer fires and gives the workflow its next task."""
     t.start()
-    t.step(start_timer(after=AMPLE))
-    t.describe()
+    t.step(start_timer(after=1))
     t.step(complete_workflow())
+    # Only a timer that is long still waits when its workflow is described.
+    t.start(t.other("waits"))
+    t.step(start_timer(after=600))
+    t.describe(t.other("waits"))

@@ -17,6 +17,11 @@ PERIOD = AMPLE + 1
 EVERY = f"@every {PERIOD}s"
 
 
+def until_due(t, workflow_id=None):
+    """Waits for the end of the current run's pause, which would otherwise race the next call."""
+    t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=workflow_id)
+
+
 @script(seconds=9)
 def completed(t):
     """A completed run is followed by the next, which has its result."""
@@ -28,17 +33,18 @@ def completed(t):
     t.terminate()
 
 
-@script(seconds=9)
+@script(seconds=16)
 def failed(t):
     """A failed run is followed too; the next has its failure, and the last result that there was."""
     t.start(cron_schedule=EVERY)
     t.step(complete_workflow("good"))
     t.step(fail_workflow("bad"))
     t.step(complete_workflow("better"))
+    until_due(t)
     t.terminate()
 
 
-@script(seconds=9)
+@script(seconds=12)
 def failed_and_retried(t):
     """Retries come before the next time."""
     t.start(
@@ -48,6 +54,7 @@ def failed_and_retried(t):
     t.step(fail_workflow("first"))
     t.step(fail_workflow("second"))
     t.step(complete_workflow())
+    until_due(t)
     t.terminate()
 
 
@@ -60,10 +67,10 @@ def timed_out(t):
     t.terminate()
 
 
-@script(seconds=5)
+@script
 def canceled(t):
     """A cancelled run is the last one."""
-    t.start(cron_schedule=EVERY)
+    t.start(cron_schedule="@every 600s")
     t.cancel()
     t.step(cancel_workflow())
     t.describe()
@@ -79,7 +86,7 @@ def continued_by_command(t):
     t.terminate()
 
 
-@script(seconds=5)
+@script(seconds=8)
 def a_child_with_a_schedule(t):
     """A child runs on while its parent does."""
     t.start()
@@ -87,6 +94,7 @@ def a_child_with_a_schedule(t):
     t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED")
     task = t.poll(t.queue_of("child"))
     t.complete(task, complete_workflow("child's"))
+    until_due(t, t.other("child"))
     t.terminate()
     t.until(lambda: not t.is_running(t.other("child")), "the child's end")
 

@@ -338,10 +338,12 @@ def delayed(t):
     """A start delay puts the first attempt off."""
     limits = {"schedule_to_start_timeout": seconds(50), "schedule_to_close_timeout": seconds(70)}
     start(t, start_delay=seconds(AMPLE), **limits)
-    describe(t)
     task = t.poll_activity()
     describe(t)
     t.complete_activity(task)
+    # Only a delay that is long still lasts when its activity is described.
+    start(t, t.other("waits"), start_delay=seconds(40), **limits)
+    describe(t, t.other("waits"))
     start(t, t.other("negative"), start_delay={"seconds": -1})
 
 
