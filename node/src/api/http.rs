@@ -20,10 +20,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use percent_encoding::NON_ALPHANUMERIC;
 use prost_reflect::{DynamicMessage, Value};
-use tokio::{
-    sync::{Semaphore, mpsc},
-    time::timeout,
-};
+use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -53,9 +50,6 @@ use routes::{Found, ROUTES, Route};
 
 /// How long a request's body may take to arrive.
 const BODY_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Larger bodies are parsed one at a time, and not by the threads that serve all other calls.
-const SMALL_BODY_BYTES_MAX: usize = 16 << 10;
-static LARGE_BODY_TURN: Semaphore = Semaphore::const_new(1);
 /// What a caller over HTTP is that does not say so.
 const CLIENT_NAME: &str = "temporal-server-http";
 /// Headers with this prefix are headers of the call.
@@ -235,7 +229,7 @@ impl Http {
     async fn asked(
         self,
         request: Request<Body>,
-        route: &Route,
+        route: &'static Route,
         values: &[&str],
         headers: &HeaderMap,
         style: Style,
@@ -253,19 +247,13 @@ impl Http {
         };
         let mut held = self.shared.held.begin();
         held.add(body.len())?;
-        let query = head.uri.query().unwrap_or_default();
-        let message = if body.len() <= SMALL_BODY_BYTES_MAX {
-            encoded(route, values, query, &body, style)?
-        } else {
-            let turn = LARGE_BODY_TURN.acquire().await;
-            let (route, query) = (route.clone(), query.to_owned());
-            let values: Vec<String> = values.iter().map(|&value| value.to_owned()).collect();
-            let parsing = tokio::task::spawn_blocking(move || {
-                let (_turn, values) = (turn, values.iter().map(String::as_str).collect::<Vec<_>>());
-                encoded(&route, &values, &query, &body, style)
-            });
-            parsing.await.map_err(|_| Status::internal("this is a bug of the server"))??
+        let (bytes, query) = (body.len(), head.uri.query().unwrap_or_default().to_owned());
+        let values: Vec<String> = values.iter().map(|&value| value.to_owned()).collect();
+        let parse = move || {
+            let values: Vec<&str> = values.iter().map(String::as_str).collect();
+            encoded(route, &values, &query, &body, style)
         };
+        let message = self.shared.turns.parse(bytes, parse).await?;
         if message.len() > FORWARDED_BYTES_MAX {
             // Payloads in short are shorter.
             let size = message.len();

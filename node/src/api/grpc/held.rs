@@ -4,7 +4,8 @@
 //! that: two hundred calls can be a few kilobytes or most of a gigabyte. So their bytes are bounded, those of all
 //! callers together, and whoever comes on top is told to come again. The last of that room is for small requests.
 //!
-//! Large requests also take turns. Otherwise a small one waits for the log to write all of them.
+//! Large requests also take turns. Otherwise a small one waits for the log to write all of them. Large
+//! bodies of JSON take turns to be parsed, before that. Otherwise they take all threads that serve calls.
 
 use std::{
     pin::pin,
@@ -33,6 +34,10 @@ const TURN_BYTES_MAX: usize = 2 << 20;
 const TURN_TIME_MAX: Duration = Duration::from_millis(100);
 /// Who has waited so long goes on without a turn: well within the ten seconds of a workflow task.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(4);
+/// Larger bodies of JSON are parsed one at a time, and not by the threads that serve all other calls.
+const SMALL_JSON_BYTES_MAX: usize = 16 << 10;
+/// A body that has waited so long to be parsed is refused.
+const PARSE_WAIT_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Debug, Default)]
 pub struct HeldBytes(Arc<AtomicUsize>);
@@ -52,11 +57,14 @@ impl HeldBytes {
 
 /// The turns of large requests.
 #[derive(Debug)]
-pub struct Turns(Semaphore);
+pub struct Turns {
+    handling: Semaphore,
+    parsing: Arc<Semaphore>,
+}
 
 impl Default for Turns {
     fn default() -> Turns {
-        Turns(Semaphore::new(TURN_BYTES_MAX))
+        Turns { handling: Semaphore::new(TURN_BYTES_MAX), parsing: Arc::new(Semaphore::new(1)) }
     }
 }
 
@@ -65,12 +73,34 @@ impl Turns {
     pub async fn handle<T>(&self, bytes: usize, handling: impl Future<Output = T>) -> T {
         let mut handling = pin!(handling);
         if bytes > SMALL_BYTES_MAX {
-            let _turn = timeout(TURN_WAIT_MAX, self.0.acquire_many(bytes.min(TURN_BYTES_MAX) as u32)).await;
+            let _turn =
+                timeout(TURN_WAIT_MAX, self.handling.acquire_many(bytes.min(TURN_BYTES_MAX) as u32)).await;
             if let Ok(answer) = timeout(TURN_TIME_MAX, &mut handling).await {
                 return answer;
             }
         }
         handling.await
+    }
+
+    /// Parses so many bytes of JSON: few at once, many in their turn. That turn ends before the request is handled.
+    pub async fn parse<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        parse: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if bytes <= SMALL_JSON_BYTES_MAX {
+            return parse();
+        }
+        let Ok(Ok(turn)) = timeout(PARSE_WAIT_MAX, self.parsing.clone().acquire_owned()).await else {
+            let text = "too many large bodies of JSON wait for this node";
+            return Err(status::of_reject(Reject::Overloaded(text.into())));
+        };
+        let parsing = tokio::task::spawn_blocking(move || {
+            // The thread keeps the turn, also if the caller goes away.
+            let _turn = turn;
+            parse()
+        });
+        parsing.await.map_err(|_| Status::internal("this is a bug of the server"))?
     }
 }
 
@@ -135,5 +165,18 @@ mod tests {
         let before = start.elapsed();
         let waited = futures::future::join_all((0..150).map(|_| begins_after(2 << 20, 5_000))).await;
         assert_eq!(waited.last(), Some(&(before + TURN_WAIT_MAX).as_millis()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_json_is_parsed_on_another_thread_or_refused_without_a_turn() {
+        let (turns, here) = (Turns::default(), std::thread::current().id());
+        let thread = || Ok::<_, Status>(std::thread::current().id());
+        let taken = turns.parsing.try_acquire().unwrap();
+        assert_eq!(turns.parse(SMALL_JSON_BYTES_MAX, thread).await.unwrap(), here);
+        let refusal = turns.parse(SMALL_JSON_BYTES_MAX + 1, thread).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::ResourceExhausted);
+        drop(taken);
+        assert_ne!(turns.parse(SMALL_JSON_BYTES_MAX + 1, thread).await.unwrap(), here);
+        assert_eq!(turns.parsing.available_permits(), 1);
     }
 }

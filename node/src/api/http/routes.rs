@@ -62,7 +62,7 @@ pub(super) enum Body {
 /// What is found for a path.
 pub(super) enum Found<'a> {
     /// A route, and the values of its variables as they stand in the path.
-    Route(&'a Route, Vec<&'a str>),
+    Route(&'static Route, Vec<&'a str>),
     /// There is one, but for another verb.
     OtherVerb,
     Nothing,
@@ -99,7 +99,7 @@ impl Routes {
     }
 
     /// Finds the route of a path that is not yet unescaped: a slash that belongs to a value is `%2F`.
-    pub(super) fn find<'a>(&'a self, verb: &Method, path: &'a str) -> Found<'a> {
+    pub(super) fn find<'a>(&'static self, verb: &Method, path: &'a str) -> Found<'a> {
         let segments: Vec<&str> = path.strip_prefix('/').unwrap_or(path).split('/').collect();
         let mut found = Found::Nothing;
         for route in self.by_length.get(&segments.len()).into_iter().flatten() {
