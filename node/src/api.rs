@@ -33,7 +33,9 @@ use crate::base::{audit, bounds::OPEN_REQUEST_BYTES_MAX, tls::Remote};
 use auth::{Authenticator, Caller, Need};
 use axum::{
     extract::Request,
+    http::{Method, StatusCode, request::Parts},
     middleware::{self, Next},
+    response::{IntoResponse as _, Response},
 };
 use backend::{Backend, Namespace};
 use checks::dynamic_config::{ApiLimits, DynamicConfig};
@@ -161,29 +163,15 @@ impl Frontend {
                     .max_decoding_message_size(OPEN_REQUEST_BYTES_MAX)
             };
         }
-        // A few bytes ask for a large answer, which waits in memory until it is read: that is not for strangers.
-        let shared = self.shared.clone();
-        let with_a_role = middleware::from_fn(move |request: Request, next: Next| {
-            let (shared, (head, body)) = (shared.clone(), request.into_parts());
-            async move {
-                let remote = Remote::of(&head.extensions);
-                match Caller::authenticate(
-                    &shared,
-                    "ServerReflectionInfo",
-                    Need::AnyRole,
-                    &head.headers,
-                    &remote,
-                )
-                .await
-                {
-                    Ok(_) => next.run(Request::from_parts(head, body)).await,
-                    Err(status) => status.into_http(),
-                }
-            }
-        });
         let reflecting = Routes::new(compressed!(reflection().build_v1()?))
             .add_service(compressed!(reflection().build_v1alpha()?));
-        Ok(Routes::from(reflecting.into_axum_router().route_layer(with_a_role))
+        // A few bytes ask for a large answer, which waits in memory until it is read: that is not for strangers.
+        let reflecting = self.authorize(
+            reflecting.into_axum_router(),
+            |_| ("ServerReflectionInfo", Need::AnyRole),
+            |status| status.into_http(),
+        );
+        Ok(Routes::from(reflecting)
             .add_service(WorkflowApi::public(self.shared.clone()))
             .add_service(OperatorApi::public(self.shared.clone()))
             .add_service(EventApi::public(self.shared.clone()))
@@ -208,29 +196,40 @@ impl Frontend {
 
     /// Lets only readers of the whole cluster get these routes, and only its admins do more.
     pub fn for_operators(&self, routes: axum::Router) -> axum::Router {
+        self.authorize(
+            routes,
+            |head| {
+                let role = if head.method == Method::GET { Role::Read } else { Role::Admin };
+                (head.uri.path(), Need::Role(role))
+            },
+            |status| {
+                let code = match status.code() {
+                    tonic::Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+                    _ => StatusCode::FORBIDDEN,
+                };
+                (code, status.message().to_owned()).into_response()
+            },
+        )
+    }
+
+    /// Checks the caller's role before these routes. `operation` names a request, and says what it needs.
+    fn authorize(
+        &self,
+        routes: axum::Router,
+        operation: fn(&Parts) -> (&str, Need),
+        refusal: fn(Status) -> Response,
+    ) -> axum::Router {
         let shared = self.shared.clone();
         routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
             let (shared, (head, body)) = (shared.clone(), request.into_parts());
+            let (name, need) = operation(&head);
+            let name: String = name.chars().take(OPERATION_CHARS_MAX).collect();
             async move {
-                let need =
-                    Need::Role(if head.method == ::http::Method::GET { Role::Read } else { Role::Admin });
-                let operation: String = head.uri.path().chars().take(OPERATION_CHARS_MAX).collect();
-                let caller = Caller::authenticate(
-                    &shared,
-                    &operation,
-                    need,
-                    &head.headers,
-                    &Remote::of(&head.extensions),
-                )
-                .await;
+                let remote = Remote::of(&head.extensions);
+                let caller = Caller::authenticate(&shared, &name, need, &head.headers, &remote).await;
                 match caller.and_then(|caller| caller.check(&shared, need, None)) {
-                    Ok(attempt) => {
-                        Ok(audit::on_behalf(attempt, next.run(Request::from_parts(head, body))).await)
-                    }
-                    Err(status) if status.code() == tonic::Code::Unavailable => {
-                        Err((::http::StatusCode::SERVICE_UNAVAILABLE, status.message().to_owned()))
-                    }
-                    Err(status) => Err((::http::StatusCode::FORBIDDEN, status.message().to_owned())),
+                    Ok(attempt) => audit::on_behalf(attempt, next.run(Request::from_parts(head, body))).await,
+                    Err(status) => refusal(status),
                 }
             }
         }))
