@@ -22,24 +22,27 @@ use everlog_engine::{
     },
 };
 use everlog_raft_store::{Payload, Tables};
+use futures::future::{join, join_all};
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::watch, time::Instant};
+use tokio::{sync::watch, time::timeout};
 
 use crate::{
     api::status::NO_LEADER,
     base::metrics::Metrics,
     shells::{
+        cluster,
         context::NodeContext,
         messages::{self, NodeMessage, NodeReply, misfit},
+        router::Place,
     },
 };
 
-/// How long an order waits for its shard to have a leader.
+/// How long an operator waits for a shard to have a leader, and for its answer.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long a node may take to apply what an operator wanted.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// What a row of the list is about that stands for a shard whose leader did not answer.
+pub const UNCONFIRMED_SHARD: &str = "shard";
 
 /// A cheap handle to what a node knows to be set apart. It says what the rows say, at any index.
 #[derive(Clone)]
@@ -200,7 +203,7 @@ pub struct Named {
     pub id: String,
 }
 
-/// What is set apart, as operators see it.
+/// What is set apart, as operators see it, or an [`UNCONFIRMED_SHARD`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Shown {
     pub subject: Named,
@@ -226,37 +229,62 @@ pub async fn answer(context: &NodeContext, asked: Asked) -> Result<Vec<Shown>, R
             carry_out(context, order).await?;
         }
     }
-    let shown = |(shard, apart): (u16, Arc<Apart>)| Shown {
+    let (all, unconfirmed) = of_cluster(context).await;
+    let row = |(shard, apart): (u16, Apart)| Shown {
         subject: shown(context, &apart.subject),
         shard,
         index: apart.index,
         term: apart.term,
         at: apart.at.0,
-        reason: apart.reason.clone(),
-        change: apart.change.clone(),
+        reason: apart.reason,
+        change: apart.change,
     };
-    Ok(of_cluster(context).await?.into_iter().map(shown).collect())
+    let warning = |shard: u16| Shown {
+        subject: Named {
+            what: UNCONFIRMED_SHARD.to_owned(),
+            namespace: String::new(),
+            id: shard.to_string(),
+        },
+        shard,
+        index: 0,
+        term: 0,
+        at: context.clock.time().0,
+        reason: "no leader answers, so the list may be out of date".to_owned(),
+        change: Vec::new(),
+    };
+    Ok(all.into_iter().map(row).chain(unconfirmed.into_iter().map(warning)).collect())
 }
 
-/// All that is set apart: in this node's shards, and as the leaders of the others tell.
-async fn of_cluster(context: &NodeContext) -> Result<Vec<(u16, Arc<Apart>)>, Reject> {
-    let mut all = context.register.all();
-    let others = context.router.shards().filter(|shard| context.tables.is_hollow((*shard).into())).collect();
-    all.extend(of_leaders(context, others).await?);
-    Ok(all)
-}
-
-async fn of_leaders(context: &NodeContext, shards: Vec<u16>) -> Result<Vec<(u16, Arc<Apart>)>, Reject> {
-    let mut all = Vec::new();
-    for shard in shards {
-        let NodeReply::SetApart(found) =
-            ask_leader(context, shard, || NodeMessage::SetApart { shard }).await?
-        else {
-            return Err(misfit());
-        };
-        all.extend(found.into_iter().map(|apart| (shard, Arc::new(apart))));
+/// All that is set apart, as the leaders tell, and the shards whose leaders do not. Of those it has what this node
+/// knows, which may be old, or nothing.
+async fn of_cluster(context: &NodeContext) -> (Vec<(u16, Apart)>, Vec<u16>) {
+    let asked = context.router.shards().map(|shard| retry(move || of_leader(context, shard)));
+    // This node may be behind with the names of namespaces too. Without them it shows their ids.
+    let (answers, _) = join(join_all(asked), retry(|| cluster::refresh(context))).await;
+    let (mut all, mut unconfirmed) = (Vec::new(), Vec::new());
+    for (shard, answer) in context.router.shards().zip(answers) {
+        let found = answer.unwrap_or_else(|_| {
+            unconfirmed.push(shard);
+            of_shard(context, shard)
+        });
+        all.extend(found.into_iter().map(|apart| (shard, apart)));
     }
-    Ok(all)
+    (all, unconfirmed)
+}
+
+/// Asks a node that has just confirmed that it leads, and has applied all that was committed. The shard's own task
+/// has no part in that.
+async fn of_leader(context: &NodeContext, shard: u16) -> Result<Vec<Apart>, Reject> {
+    let leader = match context.router.place(shard) {
+        Place::Here { .. } => context.me,
+        Place::There { node, .. } => node,
+        Place::Nowhere { .. } => return Err(no_leader()),
+    };
+    messages::send_to(context, leader, NodeMessage::Committed { shard }).await?;
+    match messages::send_to(context, leader, NodeMessage::SetApart { shard }).await? {
+        NodeReply::SetApart(found) => Ok(found),
+        _ => Err(misfit()),
+    }
 }
 
 pub fn of_shard(context: &NodeContext, shard: u16) -> Vec<Apart> {
@@ -290,18 +318,17 @@ async fn orders(context: &NodeContext, action: Action, named: &Named) -> Result<
         let (reason, at) = ("an operator wanted it".to_owned(), context.clock.time());
         return Ok(vec![Order::SetApart { subject, reason, at }]);
     }
-    let among = |all: Vec<(u16, Arc<Apart>)>| -> Vec<Subject> {
-        let subjects = all.into_iter().map(|(_, apart)| apart.subject.clone());
-        subjects.filter(|subject| shown(context, subject) == *named).collect()
-    };
-    let mut meant = among(of_cluster(context).await?);
+    let (all, unconfirmed) = of_cluster(context).await;
+    let subjects = all.into_iter().map(|(_, apart)| apart.subject);
+    let meant: Vec<Subject> = subjects.filter(|subject| shown(context, subject) == *named).collect();
     if meant.is_empty() {
-        // This node may be behind, as just after its start.
-        let shards = context.router.shards().collect();
-        meant = among(of_leaders(context, shards).await?);
-    }
-    if meant.is_empty() {
-        return Err(Reject::NotFound(format!("{} {:?} is not set apart", named.what, named.id)));
+        let Named { what, id, .. } = named;
+        return Err(match unconfirmed.first() {
+            None => Reject::NotFound(format!("{what} {id:?} is not set apart")),
+            Some(shard) => Reject::Unavailable(format!(
+                "{what} {id:?} is not known to be set apart, but no leader answers for shard {shard}"
+            )),
+        });
     }
     let order = match action {
         Action::Remove => Order::Remove,
@@ -314,32 +341,26 @@ async fn orders(context: &NodeContext, action: Action, named: &Named) -> Result<
 async fn carry_out(context: &NodeContext, order: Order) -> Result<(), Reject> {
     let shard = context.cluster.borrow().shard_of(order.subject().slot()).unwrap_or_default();
     // An order that arrives twice takes effect once.
-    let message = || NodeMessage::Order { shard, order: order.clone() };
-    let NodeReply::Index(index) = ask_leader(context, shard, message).await? else { return Err(misfit()) };
-    // Whoever asked wants to see it at once, here.
-    let group = context.groups.get(u64::from(shard)).map_err(|_| no_leader())?;
-    let applied = async {
-        while !group.is_observer() && group.status().applied_index < index {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let behind = |_| Reject::Unavailable("it is done, but this node is behind".into());
-    tokio::time::timeout(CATCH_UP_TIMEOUT, applied).await.map_err(behind)
+    let send = || messages::send(context, shard, NodeMessage::Order { shard, order: order.clone() });
+    match retry(send).await? {
+        NodeReply::Index(_) => Ok(()),
+        _ => Err(misfit()),
+    }
 }
 
-/// Asks again while the leader changes.
-async fn ask_leader(
-    context: &NodeContext,
-    shard: u16,
-    message: impl Fn() -> NodeMessage,
-) -> Result<NodeReply, Reject> {
-    let deadline = Instant::now() + LEADER_TIMEOUT;
-    loop {
-        match messages::send(context, shard, message()).await {
-            Err(Reject::Unavailable(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
-            answer => return answer,
+/// Asks again while the leader changes, up to [`LEADER_TIMEOUT`] in all.
+async fn retry<T, F: Future<Output = Result<T, Reject>>>(ask: impl Fn() -> F) -> Result<T, Reject> {
+    let asking = async {
+        loop {
+            match ask().await {
+                Err(Reject::Unavailable(_)) => {}
+                answer => return answer,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-    }
+    };
+    let late = |_| Reject::Unavailable("no leader of the shard answers in time, please retry".into());
+    timeout(LEADER_TIMEOUT, asking).await.map_err(late)?
 }
 
 /// Returns the index of the order in the log.

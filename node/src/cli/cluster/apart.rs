@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::hex;
 use crate::shells::{
-    apart::{Action, Asked, Named, Shown},
+    apart::{Action, Asked, Named, Shown, UNCONFIRMED_SHARD},
     messages::{NodeMessage, NodeReply},
 };
 
@@ -100,6 +100,10 @@ async fn ask(address: &str, asked: Asked) -> anyhow::Result<Vec<Shown>> {
 
 fn print(shown: &Shown) {
     let Named { what, namespace, id } = &shown.subject;
+    if what == UNCONFIRMED_SHARD {
+        say!("shard {id}: {}", shown.reason);
+        return;
+    }
     say!("{what} {id:?} of namespace {namespace:?}");
     let (shard, index, term) = (shown.shard, shown.index, shown.term);
     say!("  since {}, by entry {index} of shard {shard}, term {term}", when(shown));

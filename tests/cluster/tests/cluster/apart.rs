@@ -7,7 +7,7 @@ use everlog_cluster_tests::{
     api::{Answer, Api, NAMESPACE, execution},
     cluster::{
         Cluster,
-        admin::{compare_replicas, run},
+        admin::{self, compare_replicas, run},
     },
 };
 use everlog_proto::api::{
@@ -33,10 +33,18 @@ async fn a_workflow_is_set_apart_released_and_removed() -> Result<()> {
     ensure!(signal(&api, "sound").await.is_ok(), "the other one goes on");
     compare_replicas(&cluster).await?;
 
-    // Also after a start of all nodes.
-    for node in 1..=3 {
+    // A node without leaders tells what it knows, and that this may not be all.
+    for node in 2..=3 {
         cluster.node(node).kill();
     }
+    let listed = run(&cluster, &["apart"]).await?;
+    ensure!(listed.contains("workflow \"broken\""), "{listed}");
+    ensure!(listed.contains("shard 0: no leader answers"), "{listed}");
+    let released = run(&cluster, &["apart", "release", "--workflow", "sound"]).await;
+    admin::refused(released, "is not known to be set apart")?;
+
+    // Also after a start of all nodes.
+    cluster.node(1).kill();
     for node in 1..=3 {
         cluster.node(node).start()?;
     }
