@@ -6,13 +6,16 @@
 //! | verb | from | repeated until |
 //! | --- | --- | --- |
 //! | `Acquire` | the claim | it hears `Queued` or `Grant` |
-//! | `Grant` | the semaphore | it hears `Held`; and, while others wait, until it hears `Release` |
-//! | `Release` | the claim, once, when it has ended | a `Grant` for it is answered so again |
+//! | `Grant` | the semaphore | it hears `Held` |
+//! | `Recall` | the semaphore | it hears `Release`, from `Held` on, and only while others wait |
+//! | `Release` | the claim, once, when it has ended | a `Grant` or `Recall` for it is answered so again |
 //!
 //! One rule makes it exact: a slot is free only when a committed state says that its claim has ended, and a ticket
 //! never has a second claim. So a message that is lost, late or doubled may delay a slot, and cannot share one.
 
 pub mod rows;
+
+use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payload;
 use serde::{Deserialize, Serialize};
@@ -93,6 +96,8 @@ pub enum Verb {
     // To the holder.
     Queued,
     Grant,
+    /// A `Grant` that is repeated because others wait. The holder has had its slot for so long, and may give it up.
+    Recall(Duration),
 }
 
 /// What happened to a semaphore in one entry. Each fact writes or removes a row, whatever was there.
@@ -143,7 +148,7 @@ impl Ticket {
 
 impl Verb {
     pub fn is_for_holder(self) -> bool {
-        matches!(self, Verb::Queued | Verb::Grant)
+        matches!(self, Verb::Queued | Verb::Grant | Verb::Recall(_))
     }
 }
 
@@ -203,7 +208,7 @@ impl Claim {
     pub(crate) fn after(&self, verb: Verb) -> Option<Claim> {
         let stage = match (verb, self.stage) {
             (Verb::Queued, Stage::Asking) => Stage::Queued,
-            (Verb::Grant, Stage::Asking | Stage::Queued) => Stage::Granted,
+            (Verb::Grant | Verb::Recall(_), Stage::Asking | Stage::Queued) => Stage::Granted,
             _ => return None,
         };
         Some(Claim { ticket: self.ticket.clone(), stage })

@@ -251,8 +251,8 @@ impl Message {
         let Body::Ticket(verb, ticket) = self.body else { return None };
         let verb = match (verb, outcome) {
             (Verb::Acquire, _) => Verb::Queued,
-            (Verb::Queued | Verb::Grant, Outcome::Unknown) => Verb::Release,
-            (Verb::Grant, _) => Verb::Held,
+            (Verb::Queued | Verb::Grant | Verb::Recall(_), Outcome::Unknown) => Verb::Release,
+            (Verb::Grant | Verb::Recall(_), _) => Verb::Held,
             _ => return None,
         };
         Some(of_ticket(verb, *ticket))

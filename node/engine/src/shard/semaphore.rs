@@ -64,6 +64,9 @@ pub(super) struct Semaphore {
 #[derive(Debug)]
 struct Holding {
     slot: Slot,
+    /// When the holder said `Held`. The tables do not have it, so that is long ago for one that was read from them:
+    /// a semaphore that leaves memory again and again must still get its slots back.
+    confirmed_at: Time,
     grant_at: Time,
     interval: Duration,
 }
@@ -74,7 +77,7 @@ impl Semaphore {
         self.grants.insert((Time(0), place.clone()));
         // One that was read from the tables and has its slot is asked once, and then seldom.
         let interval = if slot.is_confirmed { GRANT_INTERVAL_MAX } else { GRANT_INTERVAL_MIN };
-        self.holders.insert(place, Holding { slot, grant_at: Time(0), interval });
+        self.holders.insert(place, Holding { slot, confirmed_at: Time(0), grant_at: Time(0), interval });
     }
 
     /// The tickets of a list behind a place.
@@ -95,7 +98,7 @@ impl Semaphore {
         self.line.extend(page.into_iter().filter_map(|(place, slot)| Some((place, slot?.ticket))));
     }
 
-    fn hear(&mut self, verb: Verb, ticket: Ticket) -> Option<Fact> {
+    fn hear(&mut self, verb: Verb, ticket: Ticket, now: Time) -> Option<Fact> {
         let place = rows::place(&ticket);
         let is_unread = self.unread.as_ref().is_some_and(|unread| place > *unread);
         match (verb, self.holders.get_mut(&place)) {
@@ -110,6 +113,7 @@ impl Semaphore {
             }
             (Verb::Held, Some(holding)) if !holding.slot.is_confirmed => {
                 holding.slot.is_confirmed = true;
+                holding.confirmed_at = now;
                 self.unconfirmed -= 1;
                 Some(Fact::Holds(holding.slot.clone()))
             }
@@ -143,8 +147,12 @@ impl Semaphore {
         self.line.is_empty() && self.unread.is_some()
     }
 
+    fn has_line(&self) -> bool {
+        !self.line.is_empty() || self.unread.is_some()
+    }
+
     fn is_busy(&self) -> bool {
-        self.unconfirmed > 0 || !self.line.is_empty() || self.unread.is_some()
+        self.unconfirmed > 0 || self.has_line()
     }
 }
 
@@ -203,7 +211,7 @@ impl Actor for Semaphore {
         if verb == Verb::Held {
             self.put_off_grants(stamp.now);
         }
-        let fact = self.hear(verb, ticket);
+        let fact = self.hear(verb, ticket, stamp.now);
         batch.weight.add(fact.as_slice());
         batch.changes.extend(fact);
         batch.replies.extend(call.map(|call| (call, Ok(Reply::Message(Outcome::Done)))));
@@ -246,6 +254,7 @@ impl Actor for Semaphore {
     }
 
     fn reach_out(&mut self, _: &SemaphoreKey, now: Time, proposer: &mut Proposer) {
+        let has_line = self.has_line();
         while self.is_busy()
             && self.grants.first().is_some_and(|(at, _)| *at <= now)
             && let Some((_, place)) = self.grants.pop_first()
@@ -254,8 +263,11 @@ impl Actor for Semaphore {
             holding.grant_at = now + holding.interval;
             holding.interval = (holding.interval * 2).min(GRANT_INTERVAL_MAX);
             self.grants.insert((holding.grant_at, place));
-            proposer
-                .say(Output::Send(Box::new(message::of_ticket(Verb::Grant, holding.slot.ticket.clone()))));
+            let verb = match has_line && holding.slot.is_confirmed {
+                true => Verb::Recall(now.since(holding.confirmed_at)),
+                false => Verb::Grant,
+            };
+            proposer.say(Output::Send(Box::new(message::of_ticket(verb, holding.slot.ticket.clone()))));
         }
     }
 

@@ -1,9 +1,15 @@
 //! Who gets a slot, and when.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use crate::{
     base::{limits::Limits, rows::Kind},
+    runs::{
+        message::{self, Outcome},
+        reply::Reply,
+        request::Request,
+    },
+    semaphore::{Ticket, Verb},
     testing::Story,
 };
 
@@ -45,6 +51,25 @@ fn with_activities(ids: &str) -> Story {
         tell(&mut story, &format!("take-activity {id}; wait 1s"));
     }
     story
+}
+
+/// A queue with a limit of one. The attempt of `a`, which is pinned to version 1, has the slot and no worker.
+fn with_pinned_holder() -> Story {
+    let mut story =
+        Story::new(Limits { queue_concurrency: Arc::new([("q".into(), 1)].into()), ..Limits::default() });
+    tell(&mut story, "start a; take a on=1; finish a pinned=1 activity=x,stc:60s");
+    tell(&mut story, "take-activity a on=1; wait 1s");
+    story
+}
+
+/// A workflow without a version, whose attempt asks for a slot.
+fn join_line(story: &mut Story, id: &str) {
+    tell(story, &format!("start {id}; take {id}; finish {id} activity=x,stc:60s; take-activity {id}"));
+}
+
+fn ticket_of(story: &Story, id: &str) -> Option<Ticket> {
+    let run = story.tables.executions().into_iter().find(|run| run.workflow_id() == id)?;
+    run.claims().next().map(|claim| claim.ticket.clone())
 }
 
 #[test]
@@ -189,6 +214,56 @@ fn a_paused_workflow_keeps_no_slot_of_a_queue_from_others() {
     tell(&mut story, "pause-workflow b; complete-activity a x; take-activity c");
     assert_eq!(working(&story), "c");
     tell(&mut story, "unpause-workflow b; take-activity b; complete-activity c x; take-activity b");
+    assert_eq!(working(&story), "b");
+}
+
+#[test]
+fn an_attempt_whose_version_does_not_come_gives_its_slot_up_and_keeps_its_place() {
+    let mut story = with_pinned_holder();
+    join_line(&mut story, "b");
+    tell(&mut story, "wait 8s; take-activity b");
+    assert_eq!(working(&story), "");
+    tell(&mut story, "wait 12s; take-activity b");
+    assert_eq!((&*working(&story), ticket_of(&story, "a")), ("b", None));
+    join_line(&mut story, "c");
+    tell(&mut story, "wait 1s; take-activity a on=1; take-activity a on=1");
+    assert_eq!(working(&story), "b");
+    // It is before `c`, and has twice the time now.
+    tell(&mut story, "complete-activity b x; wait 19s; take-activity c; take-activity a on=1");
+    assert_eq!(working(&story), "a");
+}
+
+#[test]
+fn late_words_of_a_ticket_that_was_given_up_do_not_touch_the_next() {
+    let mut story = with_pinned_holder();
+    let first = ticket_of(&story, "a").unwrap();
+    join_line(&mut story, "b");
+    tell(&mut story, "deaf; wait 30s; new-leader; hearing; wait 30s; take-activity b");
+    assert_eq!(working(&story), "b");
+    tell(&mut story, "take-activity a on=1; wait 1s");
+    for verb in [Verb::Queued, Verb::Grant, Verb::Recall(Duration::MAX)] {
+        let reply = story.request("a", Request::Message(Box::new(message::of_ticket(verb, first.clone()))));
+        assert!(matches!(reply, Ok(Reply::Message(Outcome::Unknown))), "{verb:?}");
+    }
+    tell(&mut story, "take-activity a on=1");
+    assert_eq!(working(&story), "b");
+    assert_eq!(ticket_of(&story, "a"), Some(Ticket { number: first.number + 1, ..first }));
+}
+
+#[test]
+fn a_pinned_attempt_keeps_its_slot_while_nobody_waits_and_once_it_has_started() {
+    let mut story = with_pinned_holder();
+    tell(&mut story, "wait 60s; take-activity a on=1");
+    assert_eq!(working(&story), "a");
+    join_line(&mut story, "b");
+    tell(&mut story, "wait 30s; new-leader; wait 20s; take-activity b");
+    assert_eq!(working(&story), "a");
+}
+
+#[test]
+fn an_attempt_without_a_version_keeps_its_slot_until_a_worker_comes() {
+    let mut story = with_activities("a b c");
+    tell(&mut story, "complete-activity a x; wait 60s; take-activity c; take-activity b");
     assert_eq!(working(&story), "b");
 }
 
