@@ -16,5 +16,6 @@ pub mod reject;
 pub mod rows;
 pub mod shared;
 pub mod stamp;
+pub mod subject;
 pub mod time;
 pub mod token;

@@ -26,12 +26,9 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     actors::Actors,
-    deployment::Deployment,
     held_back::{HeldBack, Owner},
     proposer::Proposer,
-    schedule::{Inbound, Schedule},
-    semaphore::Semaphore,
-    standalone::Standalone,
+    schedule::Inbound,
     workflow::{Takeover, Workflow},
 };
 pub use self::{
@@ -208,14 +205,63 @@ pub enum OfferedTask {
     },
 }
 
-#[derive(Debug)]
+macro_rules! kinds {
+    ($($kind:ident: $actors:ident, $actor:ty;)*) => {
+        /// The actors of all kinds.
+        #[derive(Debug, Default)]
+        struct Kinds { $($actors: Actors<$actor>,)* }
+
+        impl Kinds {
+            fn request(&mut self, now: Time, call: Call, it: SubjectRequest, world: &dyn World, out: &mut Proposer) {
+                match it {
+                    $(SubjectRequest::$kind(key, it) => self.$actors.request(now, call, &key, it, world, out),)*
+                }
+            }
+
+            fn forget(&mut self, now: Time, call: Call, subject: &Subject, proposer: &mut Proposer) {
+                $(if let Subject::$kind(key) = subject { self.$actors.forget(now, call, key, proposer) })*
+            }
+
+            fn committed(&mut self, now: Time, subject: &Subject, proposer: &mut Proposer) {
+                $(if let Subject::$kind(key) = subject { self.$actors.committed(now, key, proposer) })*
+            }
+
+            fn end_turn(&mut self, now: Time, world: &dyn World, proposer: &mut Proposer) {
+                $(self.$actors.end_turn(now, world, proposer);)*
+            }
+
+            fn is_busy(&self) -> bool {
+                $(self.$actors.is_busy())||*
+            }
+
+            fn wake_at(&self) -> Option<Time> {
+                [$(self.$actors.wake_at()),*].into_iter().flatten().min()
+            }
+
+            fn lead(&mut self, slots: &[u16], world: &dyn World) {
+                $(self.$actors.lead(slots, world);)*
+            }
+
+            fn follow(&mut self) -> Vec<Call> {
+                [$(self.$actors.follow()),*].concat()
+            }
+        }
+    };
+}
+
+// Each kind of the table in `subject.rs` with its actors. They decide in this order.
+kinds! {
+    Workflow: workflows, workflow::Workflow;
+    Schedule: schedules, schedule::Schedule;
+    Deployment: deployments, deployment::Deployment;
+    Standalone: standalones, standalone::Standalone;
+    Semaphore: semaphores, semaphore::Semaphore;
+}
+
+#[derive(Debug, Default)]
 pub struct Shard {
     slots: Vec<u16>,
-    workflows: Actors<Workflow>,
-    schedules: Actors<Schedule>,
-    deployments: Actors<Deployment>,
-    standalones: Actors<Standalone>,
-    semaphores: Actors<Semaphore>,
+    kinds: Kinds,
     proposer: Proposer,
     held_back: HeldBack,
     /// Tasks that were held back and whose time has come. Each costs a read of its run.
@@ -227,19 +273,7 @@ pub struct Shard {
 
 impl Shard {
     pub fn new(slots: Vec<u16>) -> Shard {
-        Shard {
-            slots,
-            workflows: Actors::default(),
-            schedules: Actors::default(),
-            deployments: Actors::default(),
-            standalones: Actors::default(),
-            semaphores: Actors::default(),
-            proposer: Proposer::default(),
-            held_back: HeldBack::default(),
-            released: VecDeque::new(),
-            takeover: Default::default(),
-            unseen: BTreeMap::new(),
-        }
+        Shard { slots, ..Shard::default() }
     }
 
     pub fn leads(&self) -> bool {
@@ -248,7 +282,7 @@ impl Shard {
 
     /// How many workflows are in memory.
     pub fn actors(&self) -> usize {
-        self.workflows.len()
+        self.kinds.workflows.len()
     }
 
     /// How many tasks wait for queues that had no room for them.
@@ -258,32 +292,27 @@ impl Shard {
 
     /// How many schedules are in memory.
     pub fn schedules(&self) -> usize {
-        self.schedules.len()
+        self.kinds.schedules.len()
     }
 
     /// How many ids of what runs standalone are in memory.
     pub fn standalones(&self) -> usize {
-        self.standalones.len()
+        self.kinds.standalones.len()
     }
 
     /// How many semaphores are in memory.
     pub fn semaphores(&self) -> usize {
-        self.semaphores.len()
+        self.kinds.semaphores.len()
     }
 
     /// Whether a worker holds a workflow task of the current run.
     pub fn holds_task(&self, workflow: &WorkflowKey) -> bool {
-        self.workflows.get(workflow).is_some_and(Workflow::holds_task)
+        self.kinds.workflows.get(workflow).is_some_and(Workflow::holds_task)
     }
 
     /// Whether anything is under way that the tables do not tell of.
     pub fn is_busy(&self) -> bool {
-        !self.takeover.is_done()
-            || self.workflows.is_busy()
-            || self.schedules.is_busy()
-            || self.deployments.is_busy()
-            || self.standalones.is_busy()
-            || self.semaphores.is_busy()
+        !self.takeover.is_done() || self.kinds.is_busy()
     }
 
     /// Takes in one thing that happened.
@@ -292,24 +321,23 @@ impl Shard {
         match input {
             Input::Lead { term, seed } => self.lead(now, term, seed, world),
             Input::Follow => self.follow(),
-            Input::Request { call, request } => self.request(now, call, request, world),
+            Input::Request { call, request } => self.kinds.request(now, call, request, world, proposer),
             Input::Attempt { call, request, attempt } => {
                 proposer.expect(call, *attempt);
-                self.request(now, call, request, world);
+                self.kinds.request(now, call, request, world, proposer);
             }
-            Input::Forget { call, subject } => match &subject {
-                Subject::Workflow(key) => self.workflows.forget(now, call, key, proposer),
-                Subject::Schedule(key) => self.schedules.forget(now, call, key, proposer),
-                Subject::Deployment(key) => self.deployments.forget(now, call, key, proposer),
-                Subject::Standalone(key) => self.standalones.forget(now, call, key, proposer),
-                Subject::Semaphore(_) | Subject::Entry { .. } => {}
-            },
+            Input::Forget { subject: Subject::Semaphore(_), .. } => {}
+            Input::Forget { call, subject } => self.kinds.forget(now, call, &subject, proposer),
             Input::Answered { ask, answer } => {
                 if let Some((key, question)) = proposer.answered(ask) {
-                    self.schedules.tell(now, &key, Inbound::Answer(question, answer), proposer);
+                    self.kinds.schedules.tell(now, &key, Inbound::Answer(question, answer), proposer);
                 }
             }
-            Input::Committed { proposal } => self.committed(now, proposal),
+            Input::Committed { proposal } => {
+                for subject in proposer.committed(proposal) {
+                    self.kinds.committed(now, &subject, proposer);
+                }
+            }
             Input::Lost { proposal } => {
                 if proposer.is_under_way(proposal) {
                     self.follow();
@@ -318,16 +346,16 @@ impl Shard {
             Input::ReadReady { read } => proposer.read_ended(read, true),
             Input::ReadFailed { read } => proposer.read_ended(read, false),
             Input::OfferRefused { run } => {
-                self.workflows.refused(now, &run.workflow, &run.run_id, proposer);
+                self.kinds.workflows.refused(now, &run.workflow, &run.run_id, proposer);
                 let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
-                self.standalones.refused(now, &activity, &run.run_id, proposer);
+                self.kinds.standalones.refused(now, &activity, &run.run_id, proposer);
             }
             Input::NoRoom(refusal) => self.hold(now, refusal),
             Input::QueuesMoved => {
                 self.held_back.moved(now);
-                self.workflows.forget_offers(now, proposer);
-                self.standalones.forget_offers(now, proposer);
-                self.semaphores.forget_offers(now, proposer);
+                self.kinds.workflows.forget_offers(now, proposer);
+                self.kinds.standalones.forget_offers(now, proposer);
+                self.kinds.semaphores.forget_offers(now, proposer);
             }
         }
     }
@@ -340,16 +368,16 @@ impl Shard {
         let proposer = &mut self.proposer;
         if let OfferedTask::StandaloneActivity { .. } = task {
             let activity = StandaloneKey { kind: Kind::Activity, named: workflow.clone() };
-            self.standalones.hold(now, &activity, run_id, task, proposer);
+            self.kinds.standalones.hold(now, &activity, run_id, task, proposer);
         } else {
-            self.workflows.hold(now, workflow, run_id, task, proposer);
+            self.kinds.workflows.hold(now, workflow, run_id, task, proposer);
         }
         self.held_back.add(now, refusal);
     }
 
     /// Offers again what queues had no room for.
     fn release(&mut self, now: Time, world: &dyn World) {
-        let workflows = &self.workflows;
+        let workflows = &self.kinds.workflows;
         self.held_back.forget_settled(|owner| match owner {
             // What only the leader knows of, such as a query, is in memory.
             Owner::Workflow(run) => {
@@ -368,49 +396,12 @@ impl Shard {
         for owner in self.released.drain(..self.released.len().min(RELEASED_PER_TURN_MAX)) {
             match owner {
                 Owner::Workflow(run) => {
-                    self.workflows.release(now, &run.workflow, &run.run_id, world, proposer);
+                    self.kinds.workflows.release(now, &run.workflow, &run.run_id, world, proposer);
                 }
                 Owner::Activity(run) => {
                     let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
-                    self.standalones.release(now, &activity, &run.run_id, world, proposer);
+                    self.kinds.standalones.release(now, &activity, &run.run_id, world, proposer);
                 }
-            }
-        }
-    }
-
-    fn request(&mut self, now: Time, call: Call, request: SubjectRequest, world: &dyn World) {
-        let proposer = &mut self.proposer;
-        match request {
-            SubjectRequest::Workflow(key, request) => {
-                self.workflows.request(now, call, &key, request, world, proposer);
-            }
-            SubjectRequest::Schedule(key, request) => {
-                self.schedules.request(now, call, &key, Inbound::Request(request), world, proposer);
-            }
-            SubjectRequest::Deployment(key, request) => {
-                self.deployments.request(now, call, &key, request, world, proposer);
-            }
-            SubjectRequest::Semaphore(verb, ticket) => {
-                let key = ticket.semaphore.clone();
-                self.semaphores.request(now, call, &key, (verb, ticket), world, proposer);
-            }
-            SubjectRequest::Standalone(key, request) => {
-                self.standalones.request(now, call, &key, request, world, proposer);
-            }
-        }
-    }
-
-    fn committed(&mut self, now: Time, proposal: u64) {
-        let proposer = &mut self.proposer;
-        for subject in proposer.committed(proposal) {
-            match subject {
-                Subject::Workflow(key) => self.workflows.committed(now, &key, proposer),
-                Subject::Schedule(key) => self.schedules.committed(now, &key, proposer),
-                Subject::Deployment(key) => self.deployments.committed(now, &key, proposer),
-                Subject::Standalone(key) => self.standalones.committed(now, &key, proposer),
-                Subject::Semaphore(key) => self.semaphores.committed(now, &key, proposer),
-                // Nobody decides for it.
-                Subject::Entry { .. } => {}
             }
         }
     }
@@ -422,13 +413,9 @@ impl Shard {
         }
         self.release(now, world);
         let proposer = &mut self.proposer;
-        self.workflows.take_over_page(now, &mut self.takeover, &mut self.held_back, world, proposer);
-        self.workflows.wake_set_back(now, &mut self.unseen, world, proposer);
-        self.workflows.end_turn(now, world, proposer);
-        self.schedules.end_turn(now, world, proposer);
-        self.deployments.end_turn(now, world, proposer);
-        self.standalones.end_turn(now, world, proposer);
-        self.semaphores.end_turn(now, world, proposer);
+        self.kinds.workflows.take_over_page(now, &mut self.takeover, &mut self.held_back, world, proposer);
+        self.kinds.workflows.wake_set_back(now, &mut self.unseen, world, proposer);
+        self.kinds.end_turn(now, world, proposer);
         proposer.end_turn();
     }
 
@@ -444,36 +431,20 @@ impl Shard {
         if !self.takeover.is_done() || !self.released.is_empty() || !self.unseen.is_empty() {
             return Some(Time(0));
         }
-        let actors = [
-            self.workflows.wake_at(),
-            self.schedules.wake_at(),
-            self.deployments.wake_at(),
-            self.standalones.wake_at(),
-            self.semaphores.wake_at(),
-            self.held_back.wake_at(),
-        ];
-        actors.into_iter().flatten().min()
+        self.kinds.wake_at().into_iter().chain(self.held_back.wake_at()).min()
     }
 
     fn lead(&mut self, now: Time, term: u64, seed: u64, world: &dyn World) {
         self.follow();
         self.proposer.lead(term, seed);
-        self.workflows.lead(&self.slots, world);
-        self.schedules.lead(&self.slots, world);
-        self.standalones.lead(&self.slots, world);
-        self.semaphores.lead(&self.slots, world);
-        self.unseen = self.workflows.sleeping_slots().map(|slot| (slot, now)).collect();
+        self.kinds.lead(&self.slots, world);
+        self.unseen = self.kinds.workflows.sleeping_slots().map(|slot| (slot, now)).collect();
         self.takeover = Takeover::of(&self.slots);
     }
 
     /// Whatever only the leader knew is gone; callers are told to ask the new one.
     fn follow(&mut self) {
-        let mut calls = self.workflows.follow();
-        calls.extend(self.schedules.follow());
-        calls.extend(self.deployments.follow());
-        calls.extend(self.standalones.follow());
-        calls.extend(self.semaphores.follow());
-        self.proposer.follow(calls);
+        self.proposer.follow(self.kinds.follow());
         self.held_back = HeldBack::default();
         self.takeover = Default::default();
         self.released.clear();

@@ -1,5 +1,4 @@
-//! What a shard keeps: workflows, schedules, deployments, and what runs standalone. A table of what they have in
-//! common; the rest of each is in its own folder.
+//! What a shard keeps: the table of the kinds of subjects. The rest of each is in its own folder.
 
 pub mod apart;
 pub mod entry;
@@ -11,7 +10,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::key::WorkflowKey,
+    base::{
+        key::WorkflowKey,
+        rows::{ApplyError, Rows},
+        subject::SubjectKey,
+    },
     deployment::{DeploymentKey, request::DeploymentRequest},
     runs::{
         message::{Body, Message},
@@ -22,55 +25,83 @@ use crate::{
     semaphore::{Holder, SemaphoreKey, Ticket, Verb},
 };
 
-/// What changes as a whole, and is set apart as a whole.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Subject {
-    /// All runs of a workflow id.
-    Workflow(WorkflowKey),
-    Schedule(ScheduleKey),
-    Deployment(DeploymentKey),
-    Standalone(StandaloneKey),
-    /// An entry, or a fact of the cluster, of which nobody can tell whom it is about.
-    Entry {
-        slot: u16,
-        index: u64,
-    },
-    Semaphore(SemaphoreKey),
+macro_rules! subjects {
+    ($($kind:ident: $key:ty, $request:ty; $(+ $other:ident $fields:tt;)?)*) => {
+        /// What changes as a whole, and is set apart as a whole.
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum Subject { $($kind($key), $($other $fields,)?)* }
+
+        /// A request together with its subject.
+        #[derive(Clone, Debug)]
+        pub enum SubjectRequest { $($kind($key, $request),)* }
+
+        /// What an entry says of one subject: it applies as a whole, or not at all.
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        pub enum Part { $($kind(<$key as SubjectKey>::Change),)* }
+
+        impl Subject {
+            pub fn slot(&self) -> u16 {
+                match self { $(Subject::$kind(key) => key.slot(),)* Subject::Entry { slot, .. } => *slot }
+            }
+
+            /// What it is, its namespace's id, and its own.
+            pub fn named(&self) -> (&'static str, &str, String) {
+                let (what, namespace_id, id) = match self {
+                    $(Subject::$kind(key) => key.named(),)*
+                    Subject::Entry { index, .. } => return ("entry", "", index.to_string()),
+                };
+                (what, namespace_id, id.to_owned())
+            }
+
+            /// The subject that is named so, if an operator may set it apart.
+            pub fn of_name(what: &str, namespace_id: &str, id: &str) -> Option<Subject> {
+                let mut all = Vec::new();
+                $(all.extend(<$key>::with_id(namespace_id, id).into_iter().map(Subject::$kind));)*
+                all.into_iter().find(|subject| subject.named().0 == what)
+            }
+
+            fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+                match self { $(Subject::$kind(key) => key.waking(rows),)* Subject::Entry { .. } => Vec::new() }
+            }
+
+            fn remove(&self, rows: &mut impl Rows) {
+                match self { $(Subject::$kind(key) => key.remove(rows),)* Subject::Entry { .. } => {} }
+            }
+        }
+
+        impl Part {
+            pub fn subject(&self) -> Subject {
+                match self { $(Part::$kind(change) => Subject::$kind(<$key>::of_change(change)),)* }
+            }
+
+            pub(crate) fn apply(&self, rows: &mut impl Rows) -> Result<(), ApplyError> {
+                match self { $(Part::$kind(change) => <$key>::apply(rows, change),)* }
+            }
+        }
+
+        impl SubjectRequest {
+            pub fn subject(&self) -> Subject {
+                match self { $(SubjectRequest::$kind(key, _) => Subject::$kind(key.clone()),)* }
+            }
+        }
+
+        $(impl From<($key, $request)> for SubjectRequest {
+            fn from((key, request): ($key, $request)) -> SubjectRequest {
+                SubjectRequest::$kind(key, request)
+            }
+        })*
+    };
 }
 
-/// A request together with its subject.
-#[derive(Clone, Debug)]
-pub enum SubjectRequest {
-    Workflow(WorkflowKey, Request),
-    Schedule(ScheduleKey, ScheduleRequest),
-    Deployment(DeploymentKey, DeploymentRequest),
-    Standalone(StandaloneKey, StandaloneRequest),
-    Semaphore(Verb, Ticket),
-}
-
-impl Subject {
-    pub fn slot(&self) -> u16 {
-        match self {
-            Subject::Workflow(key) => key.slot(),
-            Subject::Schedule(key) => key.slot(),
-            Subject::Deployment(key) => key.slot(),
-            Subject::Standalone(key) => key.slot(),
-            Subject::Semaphore(key) => key.0.slot(),
-            Subject::Entry { slot, .. } => *slot,
-        }
-    }
-
-    /// What it is, its namespace's id, and its own.
-    pub fn named(&self) -> (&'static str, &str, String) {
-        match self {
-            Subject::Workflow(key) => ("workflow", &key.namespace_id, key.workflow_id.to_string()),
-            Subject::Schedule(key) => ("schedule", key.namespace_id(), key.schedule_id().to_owned()),
-            Subject::Deployment(key) => ("deployment", key.namespace_id(), key.name().to_owned()),
-            Subject::Standalone(key) => (key.kind.noun(), key.namespace_id(), key.id().to_owned()),
-            Subject::Semaphore(key) => ("limit", &key.0.namespace_id, key.name().to_owned()),
-            Subject::Entry { index, .. } => ("entry", "", index.to_string()),
-        }
-    }
+// Each kind with its key and its requests. Appended to, never reordered: the places are stored.
+subjects! {
+    Workflow: WorkflowKey, Request;
+    Schedule: ScheduleKey, ScheduleRequest;
+    Deployment: DeploymentKey, DeploymentRequest;
+    Standalone: StandaloneKey, StandaloneRequest;
+    // A `Subject` and no more: an entry, or a fact of the cluster, of which nobody can tell whom it is about.
+    + Entry { slot: u16, index: u64 };
+    Semaphore: SemaphoreKey, (Verb, Ticket);
 }
 
 impl fmt::Display for Subject {
@@ -80,52 +111,18 @@ impl fmt::Display for Subject {
     }
 }
 
-impl SubjectRequest {
-    pub fn subject(&self) -> Subject {
-        match self {
-            SubjectRequest::Workflow(key, _) => Subject::Workflow(key.clone()),
-            SubjectRequest::Schedule(key, _) => Subject::Schedule(key.clone()),
-            SubjectRequest::Deployment(key, _) => Subject::Deployment(key.clone()),
-            SubjectRequest::Standalone(key, _) => Subject::Standalone(key.clone()),
-            SubjectRequest::Semaphore(_, ticket) => Subject::Semaphore(ticket.semaphore.clone()),
-        }
-    }
-}
-
 /// A message as its receiver hears it.
 impl From<Message> for SubjectRequest {
     fn from(message: Message) -> SubjectRequest {
         match message.body {
-            Body::Ticket(verb, ticket) if !verb.is_for_holder() => SubjectRequest::Semaphore(verb, *ticket),
+            Body::Ticket(verb, ticket) if !verb.is_for_holder() => {
+                (ticket.semaphore.clone(), (verb, *ticket)).into()
+            }
             Body::Ticket(verb, ticket) if ticket.holder == Holder::StandaloneActivity => {
                 let key = StandaloneKey { kind: Kind::Activity, named: message.to };
                 SubjectRequest::Standalone(key, StandaloneRequest::Ticket(verb, ticket))
             }
             _ => SubjectRequest::Workflow(message.to.clone(), Request::Message(Box::new(message))),
         }
-    }
-}
-
-impl From<(WorkflowKey, Request)> for SubjectRequest {
-    fn from((key, request): (WorkflowKey, Request)) -> SubjectRequest {
-        SubjectRequest::Workflow(key, request)
-    }
-}
-
-impl From<(ScheduleKey, ScheduleRequest)> for SubjectRequest {
-    fn from((key, request): (ScheduleKey, ScheduleRequest)) -> SubjectRequest {
-        SubjectRequest::Schedule(key, request)
-    }
-}
-
-impl From<(DeploymentKey, DeploymentRequest)> for SubjectRequest {
-    fn from((key, request): (DeploymentKey, DeploymentRequest)) -> SubjectRequest {
-        SubjectRequest::Deployment(key, request)
-    }
-}
-
-impl From<(StandaloneKey, StandaloneRequest)> for SubjectRequest {
-    fn from((key, request): (StandaloneKey, StandaloneRequest)) -> SubjectRequest {
-        SubjectRequest::Standalone(key, request)
     }
 }

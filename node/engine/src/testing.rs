@@ -85,7 +85,6 @@ impl MemoryTables {
                         if let Some(Part::Deployment(it)) = prepared { it.prepared.as_ref() } else { None };
                     same(deployment::rows::apply(self, &change), expected, &change.key)?;
                 }
-                (Part::Semaphore(change), _) => crate::semaphore::rows::apply(self, &change),
                 (Part::Standalone(changes), prepared) => {
                     let prepared =
                         if let Some(Part::Standalone(prepared)) = prepared { &prepared[..] } else { &[] };
@@ -94,6 +93,7 @@ impl MemoryTables {
                         same(standalone::rows::apply(self, change), expected, &change.run)?;
                     }
                 }
+                (part, _) => part.apply(self).map_err(|error| error.to_string())?,
             }
         }
         Ok(of_runs)

@@ -310,9 +310,7 @@ impl Backend for Fake {
                 self.asked_alone.lock().unwrap().push(request);
                 Ok(Reply::Done)
             }
-            SubjectRequest::Schedule(..) | SubjectRequest::Deployment(..) | SubjectRequest::Semaphore(..) => {
-                Err(CallError::NotHere)
-            }
+            _ => Err(CallError::NotHere),
         }
     }
 

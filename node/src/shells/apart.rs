@@ -8,14 +8,10 @@ use std::{
 
 use everlog_engine::{
     base::{
-        key::WorkflowKey,
         reject::Reject,
         rows::{self, Kind},
     },
     cluster::Cluster,
-    deployment::DeploymentKey,
-    runs::standalone::{self, StandaloneKey},
-    schedule::ScheduleKey,
     subject::{
         Subject,
         apart::{Apart, Order},
@@ -306,15 +302,8 @@ fn shown(context: &NodeContext, subject: &Subject) -> Named {
 async fn orders(context: &NodeContext, action: Action, named: &Named) -> Result<Vec<Order>, Reject> {
     if action == Action::SetApart {
         let namespace = context.cluster.borrow().namespace(&named.namespace)?.id.clone();
-        let standalone = |kind| Subject::Standalone(StandaloneKey::new(kind, &namespace, &named.id));
-        let subject = match &*named.what {
-            "workflow" => Subject::Workflow(WorkflowKey::new(&namespace, &named.id)),
-            "schedule" => Subject::Schedule(ScheduleKey::new(&namespace, &named.id)),
-            "deployment" => Subject::Deployment(DeploymentKey::new(&namespace, &named.id)),
-            "activity" => standalone(standalone::Kind::Activity),
-            "operation" => standalone(standalone::Kind::Operation),
-            what => return Err(Reject::InvalidArgument(format!("no {what} can be set apart"))),
-        };
+        let subject = Subject::of_name(&named.what, &namespace, &named.id)
+            .ok_or_else(|| Reject::InvalidArgument(format!("no {} can be set apart", named.what)))?;
         let (reason, at) = ("an operator wanted it".to_owned(), context.clock.time());
         return Ok(vec![Order::SetApart { subject, reason, at }]);
     }

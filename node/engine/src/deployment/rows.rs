@@ -12,6 +12,7 @@ use super::{
 use crate::base::{
     codec::{self, CodecError},
     rows::{self, ApplyError, Kind, Rows},
+    subject::SubjectKey,
 };
 
 const ROW_KIND: u8 = b'D';
@@ -110,6 +111,35 @@ fn version_key(key: &DeploymentKey, build_id: &str) -> Vec<u8> {
     let mut bytes = state_key(key);
     rows::push_text(&mut bytes, build_id);
     bytes
+}
+
+impl SubjectKey for DeploymentKey {
+    type Change = DeploymentChange;
+
+    fn of_change(change: &Self::Change) -> Self {
+        change.key.clone()
+    }
+
+    fn named(&self) -> (&'static str, &str, &str) {
+        ("deployment", self.namespace_id(), self.name())
+    }
+
+    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+        vec![Self::new(namespace_id, id)]
+    }
+
+    fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError> {
+        apply(rows, change).map(drop)
+    }
+
+    fn remove(&self, rows: &mut impl Rows) {
+        let (from, to) = range(self);
+        rows.delete_range(from, to);
+    }
+
+    fn slot(&self) -> u16 {
+        DeploymentKey::SLOT
+    }
 }
 
 #[cfg(test)]

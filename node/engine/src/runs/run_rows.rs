@@ -8,11 +8,13 @@ use prost::Message;
 use crate::{
     base::{
         codec::CodecError,
+        key::WorkflowKey,
         planted::{self, Bug},
         rows::{
-            ApplyError, Kind, Rows, check_version, current_key, execution_key, history_key, history_start,
-            run_row, wake_key,
+            self, ApplyError, Kind, Rows, check_version, current_key, execution_key, history_key,
+            history_start, run_row, wake_key,
         },
+        subject::{SubjectKey, guarded},
     },
     runs::{
         evolve::evolve_change,
@@ -185,4 +187,47 @@ pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeE
 /// A wake row says when it was written, by the clock of its time.
 pub fn wake_value(execution: &Execution) -> Vec<u8> {
     execution.world_time(execution.latest).0.to_be_bytes().to_vec()
+}
+
+impl SubjectKey for WorkflowKey {
+    type Change = Vec<Change>;
+
+    fn of_change(changes: &Self::Change) -> Self {
+        changes[0].run.workflow.clone()
+    }
+
+    fn named(&self) -> (&'static str, &str, &str) {
+        ("workflow", &self.namespace_id, &self.workflow_id)
+    }
+
+    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+        vec![Self::new(namespace_id, id)]
+    }
+
+    fn apply(rows: &mut impl Rows, changes: &Self::Change) -> Result<(), ApplyError> {
+        changes.iter().try_for_each(|change| apply(rows, change).map(drop))
+    }
+
+    fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+        executions(rows, self).iter().flat_map(|(_, run)| run.iter().flat_map(waking)).collect()
+    }
+
+    fn remove(&self, rows: &mut impl Rows) {
+        for (key, run) in executions(rows, self) {
+            if let Some(run) = run {
+                let _ = rows.attempt(|rows| guarded(|| delete(rows, Some(&run), &run)));
+            }
+            rows.delete(key);
+        }
+        let (from, to) = rows::histories_of(self);
+        rows.delete_range(from, to);
+        rows.delete(current_key(self));
+    }
+}
+
+/// The runs of a workflow by the keys of their rows, each with its state if that is readable.
+fn executions(rows: &impl Rows, workflow: &WorkflowKey) -> Vec<(Vec<u8>, Option<Execution>)> {
+    let from = rows::executions_start(workflow);
+    let found = rows.scan(from.clone(), rows::end_of(&from));
+    found.into_iter().map(|(key, bytes)| (key, Execution::decode(&bytes).ok())).collect()
 }

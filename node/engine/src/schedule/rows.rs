@@ -10,6 +10,7 @@ use super::{
 use crate::base::{
     key::block,
     rows::{self, ApplyError, Kind, Rows},
+    subject::SubjectKey,
     time::Time,
 };
 
@@ -86,4 +87,37 @@ fn list_key(key: &ScheduleKey, row: &crate::visibility::Row) -> Vec<u8> {
 fn push(bytes: &mut Vec<u8>, key: &ScheduleKey) {
     rows::push_text(bytes, key.namespace_id());
     rows::push_text(bytes, key.schedule_id());
+}
+
+impl SubjectKey for ScheduleKey {
+    type Change = ScheduleChange;
+
+    fn of_change(change: &Self::Change) -> Self {
+        change.key.clone()
+    }
+
+    fn named(&self) -> (&'static str, &str, &str) {
+        ("schedule", self.namespace_id(), self.schedule_id())
+    }
+
+    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+        vec![Self::new(namespace_id, id)]
+    }
+
+    fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError> {
+        apply(rows, change).map(drop)
+    }
+
+    fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+        state(rows, self).iter().filter_map(wake_row).collect()
+    }
+
+    fn remove(&self, rows: &mut impl Rows) {
+        let listed = state(rows, self).as_ref().and_then(list_row).map(|(key, _)| key);
+        listed.into_iter().chain([state_key(self)]).for_each(|key| rows.delete(key));
+    }
+}
+
+fn state(rows: &impl Rows, key: &ScheduleKey) -> Option<ScheduleState> {
+    ScheduleState::decode(&rows.get(&state_key(key))?).ok()
 }

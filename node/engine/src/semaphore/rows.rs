@@ -3,7 +3,8 @@
 use super::{Holder, SemaphoreChange, SemaphoreFact, SemaphoreKey, Slot, Ticket};
 use crate::base::{
     codec::{self, CodecError},
-    rows::{self, Kind, Rows},
+    rows::{self, ApplyError, Kind, Rows},
+    subject::SubjectKey,
     time::Time,
 };
 
@@ -69,19 +70,40 @@ pub fn parse_wake(row: &[u8]) -> Option<SemaphoreKey> {
     Some(SemaphoreKey::new(namespace_id, rows::take_text(rest)?.0))
 }
 
-pub fn apply(rows: &mut impl Rows, change: &SemaphoreChange) {
-    let row = |list, ticket| key(&change.key, list, &place(ticket));
-    for fact in &change.facts {
-        match fact {
-            SemaphoreFact::Waits(ticket) => {
-                let wanted = Slot { ticket: ticket.clone(), is_confirmed: false };
-                rows.upsert(row(List::Waiting, ticket), wanted.encode());
+impl SubjectKey for SemaphoreKey {
+    type Change = SemaphoreChange;
+
+    fn of_change(change: &Self::Change) -> Self {
+        change.key.clone()
+    }
+
+    fn named(&self) -> (&'static str, &str, &str) {
+        ("limit", &self.0.namespace_id, self.name())
+    }
+
+    fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError> {
+        let row = |list, ticket| key(&change.key, list, &place(ticket));
+        for fact in &change.facts {
+            match fact {
+                SemaphoreFact::Waits(ticket) => {
+                    let wanted = Slot { ticket: ticket.clone(), is_confirmed: false };
+                    rows.upsert(row(List::Waiting, ticket), wanted.encode());
+                }
+                SemaphoreFact::StopsWaiting(ticket) => rows.delete(row(List::Waiting, ticket)),
+                SemaphoreFact::Holds(slot) => rows.upsert(row(List::Holding, &slot.ticket), slot.encode()),
+                SemaphoreFact::Released(ticket) => rows.delete(row(List::Holding, ticket)),
+                SemaphoreFact::Busy(true) => rows.upsert(wake_key(&change.key), Vec::new()),
+                SemaphoreFact::Busy(false) => rows.delete(wake_key(&change.key)),
             }
-            SemaphoreFact::StopsWaiting(ticket) => rows.delete(row(List::Waiting, ticket)),
-            SemaphoreFact::Holds(slot) => rows.upsert(row(List::Holding, &slot.ticket), slot.encode()),
-            SemaphoreFact::Released(ticket) => rows.delete(row(List::Holding, ticket)),
-            SemaphoreFact::Busy(true) => rows.upsert(wake_key(&change.key), Vec::new()),
-            SemaphoreFact::Busy(false) => rows.delete(wake_key(&change.key)),
         }
+        Ok(())
+    }
+
+    fn waking(&self, _: &impl Rows) -> Vec<Vec<u8>> {
+        vec![wake_key(self)]
+    }
+
+    fn remove(&self, rows: &mut impl Rows) {
+        rows.delete_range(start(self), rows::end_of(&start(self)));
     }
 }

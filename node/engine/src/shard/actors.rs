@@ -23,6 +23,7 @@ use crate::{
         reject::Reject,
         rows,
         stamp::Stamp,
+        subject::SubjectKey,
         time::Time,
     },
     runs::reply::Reply,
@@ -47,7 +48,7 @@ const STEPS_PER_TURN_MAX: usize = crate::schedule::turn::STEPS_PER_TURN_MAX;
 
 /// A kind of thing that a shard keeps. Each has a file beside this one.
 pub(super) trait Actor: Debug + Sized {
-    type Key: Clone + Ord + Debug;
+    type Key: SubjectKey;
     type Request: Debug;
     /// The facts of one turn.
     type Changes: Debug + Default;
@@ -59,10 +60,6 @@ pub(super) trait Actor: Debug + Sized {
     /// Actors kept in memory after they have nothing more to do, and for how long.
     const IDLE_MAX: usize = 0;
     const IDLE_KEPT: Duration = Duration::ZERO;
-
-    fn slot(key: &Self::Key) -> u16;
-    fn namespace_id(key: &Self::Key) -> &str;
-    fn noun(key: &Self::Key) -> &'static str;
 
     /// As the tables have it.
     fn load(key: &Self::Key, world: &dyn World) -> Self;
@@ -319,7 +316,7 @@ impl<A: Actor> Actors<A> {
         now: Time,
         call: Call,
         key: &A::Key,
-        request: A::Request,
+        request: impl Into<A::Request>,
         world: &dyn World,
         proposer: &mut Proposer,
     ) {
@@ -328,10 +325,10 @@ impl<A: Actor> Actors<A> {
         }
         let active = self.activate(key, world);
         if active.waiting.len() + active.actor.watchers() >= ACTOR_WAITING_MAX {
-            let message = format!("too many requests wait for this {}", A::noun(key));
+            let message = format!("too many requests wait for this {}", key.named().0);
             return proposer.answer(call, Err(Reject::BusyWorkflow(message)));
         }
-        active.waiting.push_back(Waiting::Request(Some(call), request));
+        active.waiting.push_back(Waiting::Request(Some(call), request.into()));
         self.touch(now, key, proposer);
     }
 
@@ -533,7 +530,7 @@ impl<A: Actor> Actors<A> {
             let rows = if active.in_flight { None } else { active.actor.let_go() };
             self.active.insert(key.clone(), active);
             if let Some(at) = rows {
-                self.sleep(A::slot(&key), at);
+                self.sleep(key.slot(), at);
             }
             self.touch(now, &key, proposer);
         }
@@ -557,7 +554,7 @@ impl<A: Actor> Actors<A> {
         proposer.answer_all(std::mem::take(&mut active.replies));
         proposer.answer_all(active.actor.watched(now));
         if let Some(at) = active.actor.let_go() {
-            self.sleep(A::slot(key), at);
+            self.sleep(key.slot(), at);
         }
         self.touch(now, key, proposer);
     }
@@ -599,7 +596,7 @@ impl<A: Actor> Actors<A> {
                     self.wakes.remove(&(wake, key.clone()));
                 }
                 if let Some(row) = row {
-                    self.sleep(A::slot(key), row);
+                    self.sleep(key.slot(), row);
                 }
             }
         }
@@ -722,7 +719,7 @@ impl<A: Actor> Actors<A> {
                 rows.iter().filter(|(run_id, _)| is_parked(run_id) == of_parked).map(|(_, at)| *at).min()
             };
             if let Some(at) = first_row(false) {
-                self.sleep(A::slot(&key), A::SWEEP_PAUSE.map_or(at, |pause| now + pause));
+                self.sleep(key.slot(), A::SWEEP_PAUSE.map_or(at, |pause| now + pause));
             }
             if !runs.is_empty() {
                 // As of its last turn: a retry that has fallen due since was not offered yet.
@@ -759,7 +756,7 @@ impl<A: Actor> Actors<A> {
 impl<A: Actor> Active<A> {
     /// Decides what waits, and hands in what it led to. Returns how many steps that took.
     fn decide(&mut self, now: Time, key: &A::Key, world: &dyn World, proposer: &mut Proposer) -> usize {
-        let limits = world.limits(A::namespace_id(key));
+        let limits = world.limits(key.named().1);
         let mut batch = Batch::default();
         let mut acts = Vec::new();
         while !batch.is_full()

@@ -38,18 +38,6 @@ impl Actor for Deployment {
 
     const WAKE_ROWS: Option<Kind> = None;
 
-    fn slot(key: &DeploymentKey) -> u16 {
-        key.slot()
-    }
-
-    fn namespace_id(key: &DeploymentKey) -> &str {
-        key.namespace_id()
-    }
-
-    fn noun(_: &DeploymentKey) -> &'static str {
-        "deployment"
-    }
-
     fn load(key: &DeploymentKey, world: &dyn World) -> Deployment {
         Deployment { key: key.clone(), state: world.deployment(key) }
     }

@@ -88,24 +88,18 @@ struct Attempt {
 
 type Facts = Vec<ScheduleFact>;
 
+impl From<ScheduleRequest> for Inbound {
+    fn from(request: ScheduleRequest) -> Inbound {
+        Inbound::Request(request)
+    }
+}
+
 impl Actor for Schedule {
     type Key = ScheduleKey;
     type Request = Inbound;
     type Changes = Facts;
 
     const WAKE_ROWS: Option<Kind> = Some(Kind::ScheduleWake);
-
-    fn slot(key: &ScheduleKey) -> u16 {
-        key.slot()
-    }
-
-    fn namespace_id(key: &ScheduleKey) -> &str {
-        key.namespace_id()
-    }
-
-    fn noun(_: &ScheduleKey) -> &'static str {
-        "schedule"
-    }
 
     fn load(key: &ScheduleKey, world: &dyn World) -> Schedule {
         Schedule {

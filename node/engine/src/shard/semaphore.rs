@@ -167,18 +167,6 @@ impl Actor for Semaphore {
     /// Longer than the pause between two grants, so that one with a line stays while there is room.
     const IDLE_KEPT: Duration = GRANT_INTERVAL_MAX.saturating_mul(2);
 
-    fn slot(key: &SemaphoreKey) -> u16 {
-        key.0.slot()
-    }
-
-    fn namespace_id(key: &SemaphoreKey) -> &str {
-        &key.0.namespace_id
-    }
-
-    fn noun(_: &SemaphoreKey) -> &'static str {
-        "limit"
-    }
-
     fn load(key: &SemaphoreKey, world: &dyn World) -> Semaphore {
         let mut semaphore = Semaphore {
             key: key.clone(),

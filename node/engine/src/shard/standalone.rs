@@ -82,18 +82,6 @@ impl Actor for Standalone {
 
     const WAKE_ROWS: Option<rows::Kind> = Some(rows::Kind::StandaloneWake);
 
-    fn slot(key: &StandaloneKey) -> u16 {
-        key.slot()
-    }
-
-    fn namespace_id(key: &StandaloneKey) -> &str {
-        key.namespace_id()
-    }
-
-    fn noun(key: &StandaloneKey) -> &'static str {
-        key.kind.noun()
-    }
-
     fn load(key: &StandaloneKey, world: &dyn World) -> Standalone {
         let (runs, watchers) = (BTreeMap::new(), Vec::new());
         let mut standalone =

@@ -192,18 +192,6 @@ impl Actor for Workflow {
     const IDLE_MAX: usize = ACTORS_IDLE_MAX;
     const IDLE_KEPT: Duration = ACTOR_IDLE_KEPT;
 
-    fn slot(key: &WorkflowKey) -> u16 {
-        key.slot()
-    }
-
-    fn namespace_id(key: &WorkflowKey) -> &str {
-        &key.namespace_id
-    }
-
-    fn noun(_: &WorkflowKey) -> &'static str {
-        "workflow"
-    }
-
     fn load(key: &WorkflowKey, world: &dyn World) -> Workflow {
         let (runs, watchers) = (BTreeMap::new(), Vec::new());
         let mut workflow =

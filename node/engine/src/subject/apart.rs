@@ -10,31 +10,20 @@
 #[cfg(test)]
 mod stories;
 
-use std::{
-    any::Any,
-    fmt,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::base::subject::guarded;
 use crate::{
     base::{
         codec::{self, CodecError},
-        key::WorkflowKey,
         reject::Reject,
         rows::{self, ApplyError, Kind, Rows},
         time::Time,
     },
     deployment::{self, DeploymentState},
-    runs::{
-        execution::Execution,
-        run_rows,
-        standalone::{self, Standalone, StandaloneKey},
-    },
-    schedule::{self, ScheduleKey, state::ScheduleState},
-    semaphore,
+    runs::run_rows,
     subject::{
         Subject,
         entry::{Entry, Frame, Part},
@@ -197,37 +186,21 @@ pub fn apply_part(
     part: &Part,
     logged_at: Option<Time>,
 ) -> Result<Vec<Arc<DeploymentState>>, ApplyError> {
-    match part {
-        Part::Workflow(changes) => {
+    match (part, logged_at) {
+        (Part::Workflow(changes), Some(at)) => {
             for change in changes {
                 let after = run_rows::apply(rows, change)?;
-                logged_at.map_or(Ok(()), |at| event_log::of_run(rows, at, change, &after))?;
+                event_log::of_run(rows, at, change, &after)?;
             }
         }
-        Part::Schedule(change) => {
-            logged_at.map_or(Ok(()), |at| event_log::of_schedule(rows, at, change))?;
-            schedule::rows::apply(rows, change)?;
+        (Part::Schedule(change), Some(at)) => {
+            event_log::of_schedule(rows, at, change)?;
+            part.apply(rows)?;
         }
-        Part::Deployment(change) => return Ok(vec![deployment::rows::apply(rows, change)?]),
-        Part::Semaphore(change) => semaphore::rows::apply(rows, change),
-        Part::Standalone(changes) => {
-            changes.iter().try_for_each(|change| standalone::rows::apply(rows, change).map(drop))?;
-        }
+        (Part::Deployment(change), _) => return Ok(vec![deployment::rows::apply(rows, change)?]),
+        _ => part.apply(rows)?,
     }
     Ok(Vec::new())
-}
-
-/// Runs what may fail or panic. Its rows are taken back then, so it leaves nothing half done.
-pub fn guarded<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
-    match catch_unwind(AssertUnwindSafe(work)) {
-        Ok(done) => done.map_err(|error| error.to_string()),
-        Err(panic) => Err(format!("panicked: {}", text_of(&*panic))),
-    }
-}
-
-fn text_of(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("for no reason given")
 }
 
 /// Carries out what an operator wants. What has been done already is not done again.
@@ -248,7 +221,16 @@ pub fn obey(rows: &mut impl Rows, place: Place, order: &Order) -> Outcome {
             outcome.back.push(subject.clone());
         }
         Order::Remove(subject) if is_apart => {
-            outcome.deployments.extend(remove(rows, subject));
+            subject.remove(rows);
+            if let Subject::Deployment(key) = subject {
+                // Later than whatever was known.
+                let gone = DeploymentState {
+                    version: u64::MAX,
+                    deleted: true,
+                    ..DeploymentState::fresh(key.clone())
+                };
+                outcome.deployments.push(Arc::new(gone));
+            }
             rows.delete(row_key(subject));
             outcome.back.push(subject.clone());
         }
@@ -265,94 +247,6 @@ pub fn set_apart(rows: &mut impl Rows, apart: &Apart) {
     rows.put(row_key(&apart.subject), apart.encode());
 }
 
-/// The rows by which a leader finds out that the subject wants something. An unreadable state has none that
-/// could be named.
 fn waking(rows: &impl Rows, subject: &Subject) -> Vec<Vec<u8>> {
-    let found = guarded(|| {
-        Ok::<_, CodecError>(match subject {
-            Subject::Workflow(workflow) => {
-                let runs = executions(rows, workflow);
-                runs.iter().flat_map(|(_, run)| run.iter().flat_map(run_rows::waking)).collect()
-            }
-            Subject::Schedule(key) => {
-                let state = schedule_state(rows, key);
-                state.iter().filter_map(schedule::rows::wake_row).collect()
-            }
-            Subject::Standalone(key) => {
-                let runs = standalones(rows, key);
-                let wake = |(_, state): &(_, Option<Standalone>)| standalone::rows::wake_row(state.as_ref()?);
-                runs.iter().filter_map(wake).map(|(key, _)| key).collect()
-            }
-            Subject::Semaphore(key) => vec![semaphore::rows::wake_key(key)],
-            Subject::Deployment(_) | Subject::Entry { .. } => Vec::new(),
-        })
-    });
-    found.unwrap_or_default()
-}
-
-/// Removes all rows of a subject. Those in lists are found by way of its state, if that is readable.
-fn remove(rows: &mut impl Rows, subject: &Subject) -> Option<Arc<DeploymentState>> {
-    match subject {
-        Subject::Workflow(workflow) => {
-            for (key, run) in executions(rows, workflow) {
-                if let Some(run) = run {
-                    let _ = rows.attempt(|rows| guarded(|| run_rows::delete(rows, Some(&run), &run)));
-                }
-                rows.delete(key);
-            }
-            let (from, to) = rows::histories_of(workflow);
-            rows.delete_range(from, to);
-            rows.delete(rows::current_key(workflow));
-        }
-        Subject::Schedule(key) => {
-            let state = schedule_state(rows, key);
-            let list_row = state.as_ref().and_then(schedule::rows::list_row).map(|(key, _)| key);
-            for key in list_row.into_iter().chain([schedule::rows::state_key(key)]) {
-                rows.delete(key);
-            }
-        }
-        Subject::Deployment(key) => {
-            let (from, to) = deployment::rows::range(key);
-            rows.delete_range(from, to);
-            // Later than whatever was known.
-            let (version, deleted) = (u64::MAX, true);
-            return Some(Arc::new(DeploymentState {
-                version,
-                deleted,
-                ..DeploymentState::fresh(key.clone())
-            }));
-        }
-        Subject::Standalone(key) => {
-            for (row, state) in standalones(rows, key) {
-                let list_row = state.as_ref().and_then(standalone::rows::list_row).map(|(key, _)| key);
-                for key in list_row.into_iter().chain([row]) {
-                    rows.delete(key);
-                }
-            }
-            rows.delete(standalone::rows::current_key(key));
-        }
-        Subject::Semaphore(key) => {
-            let start = semaphore::rows::start(key);
-            rows.delete_range(start.clone(), rows::end_of(&start));
-        }
-        Subject::Entry { .. } => {}
-    }
-    None
-}
-
-/// The runs of a workflow by the keys of their rows, each with its state if that is readable.
-fn executions(rows: &impl Rows, workflow: &WorkflowKey) -> Vec<(Vec<u8>, Option<Execution>)> {
-    let from = rows::executions_start(workflow);
-    let found = rows.scan(from.clone(), rows::end_of(&from));
-    found.into_iter().map(|(key, bytes)| (key, Execution::decode(&bytes).ok())).collect()
-}
-
-fn standalones(rows: &impl Rows, key: &StandaloneKey) -> Vec<(Vec<u8>, Option<Standalone>)> {
-    let from = standalone::rows::states_start(key);
-    let found = rows.scan(from.clone(), rows::end_of(&from));
-    found.into_iter().map(|(key, bytes)| (key, Standalone::decode(&bytes).ok())).collect()
-}
-
-fn schedule_state(rows: &impl Rows, key: &ScheduleKey) -> Option<ScheduleState> {
-    ScheduleState::decode(&rows.get(&schedule::rows::state_key(key))?).ok()
+    guarded(|| Ok::<_, CodecError>(subject.waking(rows))).unwrap_or_default()
 }

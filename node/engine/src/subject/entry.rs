@@ -2,18 +2,14 @@
 //!
 //! Its bytes are stored, and mean the same for ever.
 
-use serde::{Deserialize, Serialize};
-
+pub use super::Part;
 use crate::{
     base::{
         audit::Act,
         codec::{self, CodecError},
         time::Time,
     },
-    deployment::fact::DeploymentChange,
-    runs::{fact::Change, standalone::fact::StandaloneChange},
-    schedule::fact::ScheduleChange,
-    semaphore::SemaphoreChange,
+    runs::fact::Change,
     subject::Subject,
 };
 
@@ -25,17 +21,6 @@ pub struct Entry {
     pub parts: Vec<Part>,
     /// They travel in an [`Envelope`](crate::base::audit::Envelope) around the bytes of the rest.
     pub acts: Vec<Act>,
-}
-
-/// What an entry says of one subject: it applies as a whole, or not at all.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Part {
-    /// Changes of a workflow's runs.
-    Workflow(Vec<Change>),
-    Schedule(ScheduleChange),
-    Deployment(DeploymentChange),
-    Standalone(Vec<StandaloneChange>),
-    Semaphore(SemaphoreChange),
 }
 
 /// A part as it lies in an entry: whom it is about can be told without decoding the rest.
@@ -78,25 +63,12 @@ impl Entry {
 
     /// The changes of runs of workflows.
     pub fn of_runs(&self) -> impl Iterator<Item = &Change> {
-        self.parts.iter().flat_map(|part| match part {
-            Part::Workflow(changes) => &changes[..],
-            Part::Schedule(_) | Part::Deployment(_) | Part::Standalone(_) | Part::Semaphore(_) => &[],
-        })
+        self.parts.iter().flat_map(|part| if let Part::Workflow(changes) = part { &changes[..] } else { &[] })
     }
 }
 
 impl Part {
     pub fn decode(body: &[u8]) -> Result<Part, CodecError> {
         codec::decode_body(body)
-    }
-
-    pub fn subject(&self) -> Subject {
-        match self {
-            Part::Workflow(changes) => Subject::Workflow(changes[0].run.workflow.clone()),
-            Part::Schedule(change) => Subject::Schedule(change.key.clone()),
-            Part::Deployment(change) => Subject::Deployment(change.key.clone()),
-            Part::Semaphore(change) => Subject::Semaphore(change.key.clone()),
-            Part::Standalone(changes) => Subject::Standalone(changes[0].run.key()),
-        }
     }
 }

@@ -50,7 +50,7 @@ impl Pending {
                     let state = bytes.and_then(|bytes| ScheduleState::decode(&bytes).ok()).map(Arc::new);
                     put(&mut self.schedules, &change.key, state.filter(|it| it.is_open()));
                 }
-                Part::Deployment(_) | Part::Semaphore(_) => {}
+                _ => {}
             }
         }
     }

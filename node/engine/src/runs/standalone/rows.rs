@@ -14,6 +14,7 @@ use super::{
 use crate::base::{
     key::{WorkflowKey, block},
     rows::{self, ApplyError, Kind, Rows},
+    subject::SubjectKey,
     time::Time,
 };
 
@@ -79,13 +80,6 @@ pub fn state_key(run: &StandaloneRun) -> Vec<u8> {
     bytes
 }
 
-/// The states of all runs of an id lie behind this.
-pub fn states_start(key: &StandaloneKey) -> Vec<u8> {
-    let mut bytes = kind_start(key.slot(), Kind::Standalone, key.kind);
-    push(&mut bytes, &key.named);
-    bytes
-}
-
 pub fn wake_key(at: Time, run: &StandaloneRun) -> Vec<u8> {
     let mut bytes = rows::time_key(run.slot(), Kind::StandaloneWake, at);
     bytes.push(run.kind.letter());
@@ -134,4 +128,50 @@ fn push_run(bytes: &mut Vec<u8>, run: &StandaloneRun) {
 fn push(bytes: &mut Vec<u8>, named: &WorkflowKey) {
     rows::push_text(bytes, &named.namespace_id);
     rows::push_text(bytes, &named.workflow_id);
+}
+
+impl SubjectKey for StandaloneKey {
+    type Change = Vec<StandaloneChange>;
+
+    fn of_change(changes: &Self::Change) -> Self {
+        changes[0].run.key()
+    }
+
+    fn named(&self) -> (&'static str, &str, &str) {
+        (self.kind.noun(), self.namespace_id(), self.id())
+    }
+
+    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+        [StandaloneKind::Activity, StandaloneKind::Operation]
+            .map(|kind| Self::new(kind, namespace_id, id))
+            .into()
+    }
+
+    fn apply(rows: &mut impl Rows, changes: &Self::Change) -> Result<(), ApplyError> {
+        changes.iter().try_for_each(|change| apply(rows, change).map(drop))
+    }
+
+    fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+        states(rows, self)
+            .iter()
+            .filter_map(|(_, state)| wake_row(state.as_ref()?))
+            .map(|(key, _)| key)
+            .collect()
+    }
+
+    fn remove(&self, rows: &mut impl Rows) {
+        for (row, state) in states(rows, self) {
+            let listed = state.as_ref().and_then(list_row).map(|(key, _)| key);
+            listed.into_iter().chain([row]).for_each(|key| rows.delete(key));
+        }
+        rows.delete(current_key(self));
+    }
+}
+
+/// The runs of an id by the keys of their rows, each with its state if that is readable.
+fn states(rows: &impl Rows, key: &StandaloneKey) -> Vec<(Vec<u8>, Option<Standalone>)> {
+    let mut from = kind_start(key.slot(), Kind::Standalone, key.kind);
+    push(&mut from, &key.named);
+    let found = rows.scan(from.clone(), rows::end_of(&from));
+    found.into_iter().map(|(key, bytes)| (key, Standalone::decode(&bytes).ok())).collect()
 }

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::{
-    base::{key::RunKey, limits::Limits},
+    base::{
+        key::{RunKey, WorkflowKey},
+        limits::Limits,
+    },
     runs::fact::{Change, Event, Fact},
     shard::World,
     testing::{MemoryTables, Story},
@@ -149,4 +152,13 @@ fn nothing_is_left_of_what_is_removed() {
     order(&mut story, Order::Remove(workflow("order")));
     let left: Vec<_> = story.tables.rows().keys().collect();
     assert!(left.is_empty(), "{left:?}");
+}
+
+#[test]
+fn an_operator_finds_a_subject_by_its_name() {
+    for what in ["workflow", "schedule", "deployment", "activity", "operation"] {
+        let subject = Subject::of_name(what, NAMESPACE, "id").expect("a kind");
+        assert_eq!(subject.named(), (what, NAMESPACE, "id".to_owned()));
+    }
+    assert_eq!(["limit", "entry"].map(|what| Subject::of_name(what, NAMESPACE, "id")), [None, None]);
 }
