@@ -269,7 +269,7 @@ impl Default for MetricsPort {
 
 impl Default for Raft {
     /// The library gives a leader a lease of `election_max_ms` and starts counting the election
-    /// timeout after it, so these figures replace a dead leader in 1.3 to 1.6 seconds, and a leader
+    /// timeout after it, so these figures replace a silent leader in 1.3 to 1.6 seconds, and a leader
     /// may be silent for six heartbeats before anyone stirs.
     fn default() -> Self {
         Self {

@@ -43,8 +43,8 @@ use nexus::NexusRequests;
 const INBOX_MAX: usize = 64 * 1024;
 /// Offers and takes on their way to other nodes.
 const REMOTE_CALLS_MAX: usize = 4096;
-/// A take that was not answered is repeated for so long, with such pauses.
-const NEXT_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A take that was not answered is repeated for so long, with such pauses. Its poller waits meanwhile.
+const NEXT_LEADER_TIMEOUT: Duration = Duration::from_millis(1_500);
 const NEXT_LEADER_PAUSE: Duration = Duration::from_millis(50);
 /// How often the figures of backlogs are renewed.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
@@ -577,12 +577,16 @@ async fn take(context: &NodeContext, matched: &Match) -> Result<Option<HandedOut
         let take = matched.take(routed.clone());
         let shard = context.router.shard_of_slot(take.subject().slot());
         let Some(message) = NodeMessage::take(take) else { return Ok(None) };
-        let has_leader = !matches!(context.router.place(shard), Place::Nowhere { .. });
+        let is_sent = match context.router.place(shard) {
+            Place::Here { .. } => true,
+            Place::There { node, .. } => context.peers.up_for(node, Duration::ZERO),
+            Place::Nowhere { .. } => false,
+        };
         match messages::send(context, shard, message).await {
             Ok(NodeReply::Task(task)) => return Ok(Some(task.into())),
             Ok(_) => return Ok(None),
             Err(lost @ Reject::Unavailable(_)) if matched.queue.kind == QueueKind::Activity => {
-                let patience = if has_leader { NEXT_LEADER_TIMEOUT } else { Duration::ZERO };
+                let patience = if is_sent { NEXT_LEADER_TIMEOUT } else { Duration::ZERO };
                 if *repeat_until.get_or_insert(Instant::now() + patience) <= Instant::now() {
                     return Err(lost);
                 }

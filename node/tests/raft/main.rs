@@ -9,13 +9,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use everlog_node::base::bounds::ENTRY_BYTES_MAX;
 use everlog_node::base::config::Config;
-use everlog_node::consensus::peer::NOT_APPLIED;
+use everlog_node::consensus::peer::{Lane, NOT_APPLIED};
 use everlog_node::consensus::raft::{ProposeError, ReadError};
 use everlog_node::host::bare::{Bare, count_key, number};
 use everlog_node::host::{self, Application, Node, Services};
 use everlog_proto::cluster as proto;
+use everlog_proto::cluster::raft_message::Body;
 use everlog_raft_store::{Machine, Payload};
 use harness::{Cluster, PATIENCE, payload, wait_until};
+use tokio::net::{TcpListener, TcpStream};
 use tonic::metadata::MetadataMap;
 
 /// Writes must work again so soon after a leader's death.
@@ -58,17 +60,60 @@ fn a_leader_whose_process_has_ended_is_not_waited_for() {
     let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
     let (leader, term) = cluster.leader(0);
     for follower in cluster.ids().into_iter().filter(|id| *id != leader) {
-        cluster.stop(follower).expect("stops");
-        // Longer than this test waits.
-        let raft = &mut cluster.configs[follower as usize - 1].raft;
-        (raft.election_min_ms, raft.election_max_ms) = (50_000, 60_000);
-        cluster.start_node(follower).expect("starts again");
-        cluster.wait_ready();
-        let peers = &cluster.running(follower).node.peers;
-        wait_until("it hears the leader", || peers.up_for(leader, Duration::from_millis(500)));
+        restart_without_time_outs(&mut cluster, follower, leader);
     }
     cluster.kill(leader);
     assert!(cluster.propose_anywhere(0, "after").0.term > term);
+}
+
+/// The follower calls its leader through a proxy, which ends.
+#[test]
+fn a_follower_that_takes_its_leader_for_dead_holds_to_it_again() {
+    let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
+    let (leader, term) = cluster.leader(0);
+    let (mistaken, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let proxy = tokio::runtime::Runtime::new().expect("threads");
+    let port = proxy.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
+    cluster.configs[mistaken as usize - 1].peers[leader as usize - 1].peer =
+        port.local_addr().expect("bound").to_string();
+    let target = cluster.configs[leader as usize - 1].peer.listen;
+    proxy.spawn(async move {
+        while let Ok((mut from, _)) = port.accept().await {
+            let mut to = TcpStream::connect(target).await.expect("the leader listens");
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    restart_without_time_outs(&mut cluster, other, leader);
+    restart_without_time_outs(&mut cluster, mistaken, leader);
+    drop(proxy);
+    let peers = &cluster.running(mistaken).node.peers;
+    wait_until("it has given its leader up", || peers.down_for(leader, Duration::from_secs(2)));
+    let written = cluster.propose(leader, 0, term, "alive").expect("it still leads");
+    let group = cluster.group(mistaken, 0);
+    wait_until("it has heard the leader", || group.status().applied_index >= written.index);
+
+    let pre_vote = Body::Vote(proto::VoteRequest {
+        vote: Some(proto::Vote { term: term + 1, node: other, committed: false }),
+        last_log_id: Some(proto::LogId { term, node: leader, index: written.index + 100 }),
+        leadership_transfer: false,
+        pre_vote: true,
+    });
+    let peers = &cluster.running(other).node.peers;
+    wait_until("the two hear each other", || peers.up_for(mistaken, Duration::ZERO));
+    let asked = peers.link(mistaken).expect("known").request(Lane::Control, 0, pre_vote, PATIENCE);
+    let answer = cluster.on(other, asked).expect("it answers");
+    assert!(matches!(answer, Body::VoteReply(proto::VoteReply { granted: false, .. })), "{answer:?}");
+}
+
+/// From now on the follower waits longer for a silent leader than a test lasts.
+fn restart_without_time_outs(cluster: &mut Cluster, follower: u64, leader: u64) {
+    cluster.stop(follower).expect("stops");
+    let raft = &mut cluster.configs[follower as usize - 1].raft;
+    (raft.election_min_ms, raft.election_max_ms) = (50_000, 60_000);
+    cluster.start_node(follower).expect("starts again");
+    cluster.wait_ready();
+    let peers = &cluster.running(follower).node.peers;
+    wait_until("it hears the leader", || peers.up_for(leader, Duration::from_millis(500)));
 }
 
 #[test]
@@ -204,13 +249,14 @@ fn reads_are_confirmed_by_a_quorum() {
 #[test]
 fn a_graceful_stop_hands_leaderships_over() {
     let mut cluster = Cluster::start(3, |_| {});
-    let (leader, _) = cluster.leader(2);
+    let (leader, term) = cluster.leader(2);
+    let its_view = cluster.group(leader, 2).leadership();
     let started = Instant::now();
     cluster.stop(leader).expect("stops cleanly");
     println!("stopped in {:?}", started.elapsed());
     assert!(started.elapsed() < Duration::from_secs(10));
-    let (_, took) = cluster.propose_anywhere(2, "next");
-    assert!(took < Duration::from_secs(1), "an election was needed: {took:?}");
+    assert!(its_view.borrow().term > term, "it ended before there was another leader");
+    cluster.propose_anywhere(2, "next");
 }
 
 #[test]

@@ -64,6 +64,8 @@ struct Inner {
     one_handover: tokio::sync::Mutex<()>,
     rows_lock: tokio::sync::RwLock<AtomicU64>,
     noticed: Mutex<Option<Instant>>,
+    /// When this follower last heard its leader. The library's lease does not come back once it was ended.
+    followed: Mutex<Option<Instant>>,
     proposals: Counter,
     failed: Counter,
     pending: Gauge,
@@ -169,6 +171,7 @@ impl Group {
                 one_handover: Default::default(),
                 rows_lock: Default::default(),
                 noticed: Mutex::default(),
+                followed: Mutex::default(),
                 proposals: metrics.raft.proposals.get_or_create(&label).clone(),
                 failed: metrics.raft.proposals_failed.get_or_create(&label).clone(),
                 pending: metrics.raft.proposals_pending.get_or_create(&label).clone(),
@@ -319,15 +322,30 @@ impl Group {
         let _ = tokio::time::timeout(RESIGN_TIMEOUT, trigger.transfer_leader(to)).await;
     }
 
-    /// Lets this follower vote for others than its leader, for the rest of the term.
+    /// Lets this follower vote for others than its leader, until it hears that one again.
     pub(super) async fn end_lease(&self, leader: u64) {
         let vote = self.vote();
         if vote.committed && wire::vote_node(&vote) == leader {
+            *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner) = None;
             // The library ends a lease only for a transfer. One from the leader to itself does nothing else.
             let transfer = TransferLeaderRequest::new(vote, leader, None);
             // A group that has stopped ends the node.
             let _ = self.inner.raft.handle_transfer_leader(transfer).await;
         }
+    }
+
+    /// Notes entries or a heartbeat that come with this vote.
+    pub(super) fn renew_lease(&self, vote: &openraft::type_config::alias::VoteOf<C>) {
+        if *vote == self.vote() {
+            *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
+    }
+
+    /// Whether this follower has heard its leader so lately that it grants no pre-vote.
+    pub(super) fn has_lease(&self) -> bool {
+        let lease = Duration::from_millis(self.inner.raft.config().election_timeout_min);
+        let followed = *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        followed.is_some_and(|at| at.elapsed() < lease)
     }
 
     /// Asks for pre-votes now, if this node may be elected and holds to no leader.

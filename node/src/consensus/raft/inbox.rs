@@ -63,6 +63,7 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
         Body::Transfer(_) if trust != Trust::Full => Err(RECOVERING.to_owned()),
         Body::Append(append) => {
             let request = wire::append_back(append).map_err(malformed)?;
+            group.renew_lease(&request.vote);
             observer::append(group, request).await.map(wire::append_reply)
         }
         Body::Notice(notice) => observer::hear(group, notice).await,
@@ -75,7 +76,7 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
             let reply =
                 if is_without_effect { raft.pre_vote(request).await } else { raft.vote(request).await };
             let mut reply = reply.map_err(|error| stopped(&error))?;
-            reply.vote_granted &= may_elect;
+            reply.vote_granted &= may_elect && !(pre_vote && group.has_lease());
             Ok(wire::vote_reply(reply))
         }
         Body::Transfer(transfer) => {

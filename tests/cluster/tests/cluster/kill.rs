@@ -67,7 +67,8 @@ async fn two_nodes_and_back() -> Result<()> {
     let load = Load::start(cluster.api()?);
     load.run(BEFORE).await;
     cluster.node(1).kill();
-    load.run(Duration::from_millis(500)).await;
+    // In the midst of the elections.
+    load.run(Duration::from_millis(100)).await;
     cluster.node(2).kill();
     // No quorum: nothing may be acknowledged now, and what clients try stays unknown.
     load.run(DEAD).await;
