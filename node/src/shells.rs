@@ -17,6 +17,7 @@ pub mod context;
 pub mod deployments;
 pub mod event_log;
 pub mod everlog;
+pub mod forwarded_polls;
 pub mod history;
 pub mod import;
 pub mod list;

@@ -372,6 +372,9 @@ pub struct WorkerShutdown {
     pub worker_instance_key: String,
 }
 
+/// The metadata key with the request id of a forwarded poll. The node that forwards it names it.
+pub const POLL_ID: &str = "everlog-poll-id";
+
 /// Comes with a task on its way to a worker. If it is dropped unconfirmed, the task goes to the next poller.
 #[derive(Default)]
 pub struct Delivery(Option<Box<dyn FnOnce() + Send + Sync>>);

@@ -12,7 +12,7 @@ use tonic::{Status, metadata::MetadataMap};
 use crate::api::{
     Shared,
     auth::{Caller, Need},
-    backend::Namespace,
+    backend::{Namespace, POLL_ID},
     grpc::version::Client,
 };
 
@@ -51,8 +51,8 @@ pub struct Scope {
 }
 
 /// Headers that matter to whoever answers, so they travel with a forwarded call.
-const FORWARDED_HEADERS: [&str; 4] =
-    ["client-name", "client-version", "supported-server-versions", "supported-features"];
+const FORWARDED_HEADERS: [&str; 5] =
+    ["client-name", "client-version", "supported-server-versions", "supported-features", POLL_ID];
 
 impl Call {
     pub fn remaining(&self) -> Option<Duration> {

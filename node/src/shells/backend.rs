@@ -38,7 +38,7 @@ use tonic::{Status, metadata::MetadataMap};
 use crate::{
     api::backend::{
         ActivityPage, Backend, CallError, Choice, ClusterView, Delivery, HistoryRead, Namespace,
-        NamespaceChange, NexusAnswered, OperationPage, Place, Poll, QueueSeen, SchedulePage,
+        NamespaceChange, NexusAnswered, OperationPage, POLL_ID, Place, Poll, QueueSeen, SchedulePage,
         SearchAttributesChange, WorkerPage, WorkerShutdown, WorkflowPage,
     },
     base::time_skipping::TimeSkipping,
@@ -247,10 +247,20 @@ impl Backend for NodeBackend {
         node: u64,
         path: &'static str,
         request: Bytes,
-        metadata: MetadataMap,
+        mut metadata: MetadataMap,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
+        let mut poll = None;
+        if path.ends_with("/PollActivityTaskQueue") {
+            let request_id = self.node.clock.unique_id();
+            metadata
+                .insert(POLL_ID, request_id.parse().map_err(|_| Status::internal("an id is no metadata"))?);
+            poll = Some(self.context.forwarded_polls.begin(request_id));
+        }
         let answer = self.node.peers.forward(node, path, request, metadata, timeout).await?;
+        if let Some(poll) = poll {
+            poll.answered();
+        }
         Ok(answer.into_inner())
     }
 

@@ -24,6 +24,7 @@ use crate::{
         audit::Unrecorded,
         backup::Backups,
         deployments::Deployments,
+        forwarded_polls::ForwardedPolls,
         machine::{ClusterView, StateMachine},
         metrics::WorkMetrics,
         queue::{LocalQueues, QueuesHandle},
@@ -53,6 +54,7 @@ pub struct Shared {
     pub deployments: Deployments,
     /// What is set apart.
     pub register: Register,
+    pub forwarded_polls: ForwardedPolls,
     pub backups: Backups,
     pub unrecorded: Unrecorded,
     /// One change of the cluster at a time: each is decided on what the one before led to.
@@ -96,6 +98,7 @@ impl NodeContext {
             workers: WorkerRegistry::default(),
             deployments: machine.deployments(),
             register: machine.register(),
+            forwarded_polls: machine.forwarded_polls(),
             backups: Backups::default(),
             unrecorded: Unrecorded::default(),
             cluster_changes: tokio::sync::Mutex::default(),

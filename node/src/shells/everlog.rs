@@ -31,7 +31,7 @@ use crate::{
         cluster::{self, Founding},
         console,
         context::NodeContext,
-        deployments, event_log,
+        deployments, event_log, forwarded_polls,
         machine::{ClusterView, StateMachine},
         members,
         messages::{self, NodeMessage, NodeReply},
@@ -161,6 +161,7 @@ impl Application for Everlog {
                 "what watches deployments drain",
                 tokio::spawn(deployments::watch_drainage(context.clone(), dynamic.drainage())),
             ),
+            ("what returns lost tasks", tokio::spawn(forwarded_polls::return_lost_tasks(context.clone()))),
             ("what learns the limits", tokio::spawn(cluster::learn_limits(context.clone()))),
             (
                 "what follows the list of members",

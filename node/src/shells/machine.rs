@@ -33,7 +33,10 @@ use tokio::sync::watch;
 
 use crate::{
     base::metrics::Metrics,
-    shells::{apart::Register, deployments::Deployments, event_log::InUse, time_skipping::TestClock},
+    shells::{
+        apart::Register, deployments::Deployments, event_log::InUse, forwarded_polls::ForwardedPolls,
+        time_skipping::TestClock,
+    },
 };
 use written::Written;
 
@@ -48,6 +51,7 @@ pub struct StateMachine {
     tables: OnceLock<Tables>,
     deployments: Deployments,
     register: Register,
+    forwarded_polls: ForwardedPolls,
     /// By shard.
     event_logs: Vec<InUse>,
     written: Written,
@@ -65,6 +69,7 @@ impl StateMachine {
             tables: OnceLock::new(),
             deployments: Deployments::default(),
             register: Register::new(shards),
+            forwarded_polls: ForwardedPolls::default(),
             event_logs: (0..shards).map(|_| InUse::default()).collect(),
             written: Written::new(),
             test_clock,
@@ -88,6 +93,11 @@ impl StateMachine {
     /// What is set apart, as this node has applied it.
     pub fn register(&self) -> Register {
         self.register.clone()
+    }
+
+    /// The polls that hear which activities this node's entries start.
+    pub fn forwarded_polls(&self) -> ForwardedPolls {
+        self.forwarded_polls.clone()
     }
 
     /// Takes what everybody needs from the tables, after a start.
@@ -165,6 +175,7 @@ impl Machine for StateMachine {
         for state in &outcome.deployments {
             self.deployments.put(state);
         }
+        self.forwarded_polls.started(outcome.started);
         self.register.take(shard, outcome.set_apart, &outcome.back);
         Bytes::new()
     }

@@ -59,6 +59,16 @@ const TOKEN_VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 8;
 
 impl TaskToken {
+    /// The poll for which an attempt of an activity was started.
+    pub fn request_id(&self) -> Option<&str> {
+        match &self.task {
+            TokenTask::Activity { request_id, .. } | TokenTask::StandaloneActivity { request_id, .. } => {
+                Some(request_id)
+            }
+            TokenTask::Workflow { .. } | TokenTask::Query { .. } | TokenTask::Nexus { .. } => None,
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = codec::encode(TOKEN_KIND, TOKEN_VERSION, self);
         let checksum = xxh3_64(&bytes);

@@ -21,6 +21,7 @@ use crate::{
         reject::Reject,
         rows::{self, ApplyError, Kind, Rows},
         time::Time,
+        token::TaskToken,
     },
     deployment::{self, DeploymentState},
     runs::run_rows,
@@ -136,6 +137,8 @@ pub struct Outcome {
     pub deployments: Vec<Arc<DeploymentState>>,
     pub set_apart: Vec<Apart>,
     pub back: Vec<Subject>,
+    /// See [`Part::started_activities`].
+    pub started: Vec<TaskToken>,
 }
 
 /// Applies an entry of a shard, each part as a whole or not at all. Whoever has prepared the entry needs not decode it.
@@ -163,12 +166,18 @@ pub fn apply(
         if is_apart(&subject) {
             continue;
         }
-        let apply = |rows: &mut _| match prepared {
-            Some(part) => apply_part(rows, part, logged_at),
-            None => apply_part(rows, &Part::decode(body)?, logged_at),
+        let apply = |rows: &mut _| {
+            let part = match prepared {
+                Some(part) => part,
+                None => &Part::decode(body)?,
+            };
+            apply_part(rows, part, logged_at).map(|deployments| (deployments, part.started_activities()))
         };
         match rows.attempt(|rows| guarded(|| apply(rows))) {
-            Ok(deployments) => outcome.deployments.extend(deployments),
+            Ok((deployments, started)) => {
+                outcome.deployments.extend(deployments);
+                outcome.started.extend(started);
+            }
             Err(reason) => {
                 let apart = place.apart(subject, at, reason, body.to_vec());
                 set_apart(rows, &apart);

@@ -2,14 +2,20 @@
 //!
 //! Its bytes are stored, and mean the same for ever.
 
+use std::iter::repeat;
+
 pub use super::Part;
 use crate::{
     base::{
         audit::Act,
         codec::{self, CodecError},
         time::Time,
+        token::{TaskToken, TokenTask},
     },
-    runs::fact::Change,
+    runs::{
+        fact::{Change, Fact, Record},
+        standalone::fact::{ActivityFact, StandaloneFact},
+    },
     subject::Subject,
 };
 
@@ -70,5 +76,34 @@ impl Entry {
 impl Part {
     pub fn decode(body: &[u8]) -> Result<Part, CodecError> {
         codec::decode_body(body)
+    }
+
+    /// The attempts of activities that it starts. These tokens say enough to return a task, and not to complete it.
+    pub fn started_activities(&self) -> Vec<TaskToken> {
+        let mut tokens = Vec::new();
+        if let Part::Workflow(changes) = self {
+            for (run, fact) in changes.iter().flat_map(|change| repeat(&change.run).zip(&change.facts)) {
+                if let Fact::Record(Record::ActivityStarted { scheduled_event_id, attempt, start }) = fact {
+                    let task = TokenTask::Activity {
+                        scheduled_event_id: *scheduled_event_id,
+                        attempt: *attempt,
+                        activity_id: String::new(),
+                        started: start.time,
+                        request_id: start.request_id.clone(),
+                        generation: 0,
+                    };
+                    tokens.push(TaskToken { run: run.clone(), task });
+                }
+            }
+        } else if let Part::Standalone(changes) = self {
+            for (run, fact) in changes.iter().flat_map(|change| repeat(&change.run.run).zip(&change.facts)) {
+                if let StandaloneFact::Activity(ActivityFact::Started { attempt, start, .. }) = fact {
+                    let (attempt, started, request_id) = (*attempt, start.time, start.request_id.clone());
+                    let task = TokenTask::StandaloneActivity { attempt, started, request_id, generation: 0 };
+                    tokens.push(TaskToken { run: run.clone(), task });
+                }
+            }
+        }
+        tokens
     }
 }

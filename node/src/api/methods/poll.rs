@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use crate::api::route::{Repeat, to_home};
 use crate::api::{
-    backend::Poll,
+    backend::{POLL_ID, Poll},
     call::{Answer, Scope, encode},
     checks::validate,
     methods::{events, history::ANSWERED_BEFORE, workflow_task::worker_version},
@@ -123,6 +123,8 @@ fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &
     let longest = scope.call.shared.api(&scope.namespace.name).poll_timeout;
     let longest = longest + ANSWERED_BEFORE;
     let deadline = scope.call.deadline_or(longest).min(Instant::now() + longest);
+    let named =
+        scope.call.metadata.get(POLL_ID).filter(|_| scope.call.forwarded).and_then(|id| id.to_str().ok());
     Poll {
         namespace_id: scope.namespace.id.clone(),
         namespace: scope.namespace.name.clone(),
@@ -131,7 +133,7 @@ fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &
         normal_queue: queue.normal_name.clone(),
         identity: identity.to_owned(),
         worker_instance_key: worker_instance_key.to_owned(),
-        request_id: Uuid::new_v4().to_string(),
+        request_id: named.map_or_else(|| Uuid::new_v4().to_string(), str::to_owned),
         build_id: String::new(),
         deployment: None,
         sdk_name: scope.call.client.name.clone(),

@@ -6,7 +6,10 @@ use crate::{
         key::{RunKey, WorkflowKey},
         limits::Limits,
     },
-    runs::fact::{Change, Event, Fact},
+    runs::{
+        fact::{Change, Event, Fact},
+        request::Request,
+    },
     shard::World,
     testing::{MemoryTables, Story},
 };
@@ -161,4 +164,22 @@ fn an_operator_finds_a_subject_by_its_name() {
         assert_eq!(subject.named(), (what, NAMESPACE, "id".to_owned()));
     }
     assert_eq!(["limit", "entry"].map(|what| Subject::of_name(what, NAMESPACE, "id")), [None, None]);
+}
+
+#[test]
+fn a_replica_can_return_an_activity_whose_start_it_has_applied() {
+    let mut story = Story::new(Limits::default());
+    for line in ["start order", "take order", "finish order activity=a", "take-activity order a", "wait 1s"] {
+        story.tell(line);
+    }
+    let mut replica = MemoryTables::default();
+    let applied = story.log.iter().map(|bytes| apply(&mut replica, PLACE, bytes, None, |_| false));
+    let mut started: Vec<TaskToken> = applied.flat_map(|outcome| outcome.started).collect();
+    assert_eq!(started.len(), 1);
+    let is_started =
+        |story: &Story| story.tables.executions()[0].activities.values().any(|it| it.started.is_some());
+    assert!(is_started(&story));
+    story.request("order", Request::ReturnTask(started.remove(0))).expect("it is heard");
+    story.tell("wait 1s");
+    assert!(!is_started(&story));
 }
