@@ -250,6 +250,8 @@ impl Backend for NodeBackend {
         mut metadata: MetadataMap,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
+        // A client must not name its poll: two polls of one name get the same task.
+        metadata.remove(POLL_ID);
         let mut poll = None;
         if path.ends_with("/PollActivityTaskQueue") {
             let request_id = self.node.clock.unique_id();
