@@ -34,6 +34,7 @@ const LONG_CLUSTER_TESTS: &[&str] = &[
     "--skip=two_nodes_that_have_lost_each_other",
     "--skip=cut_and_healed_again_and_again",
     "--skip=a_leader_under_load",
+    "--skip=no_task_is_lost_while_the_polled_node_lives",
     "--skip=three_nodes_become_five_and_three_again",
     "--skip=one_node_is_left_and_its_old_copy_does_not_go_on_alone",
     "--skip=shards_leave_nodes_and_come_back_while_leaders_die",

@@ -12,6 +12,7 @@ mod folder;
 mod fuzz;
 mod kill;
 mod limits;
+mod lost_tasks;
 mod many_polls;
 mod members;
 mod metrics;

@@ -1,0 +1,108 @@
+//! Nodes die while activities are handed out. As long as the node lives that the workers call, each activity reaches
+//! exactly one of them, although it has one attempt only and no time-out to speak of.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use everlog_cluster_tests::{
+    api::{Api, NAMESPACE, duration, with_deadline},
+    cluster::Cluster,
+};
+use everlog_proto::api::{
+    common::v1::{ActivityType, RetryPolicy},
+    taskqueue::v1::TaskQueue,
+    workflowservice::v1::{PollActivityTaskQueueRequest, StartActivityExecutionRequest},
+};
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+/// Enough to have homes on all nodes.
+const QUEUES: usize = 24;
+const BETWEEN: Duration = Duration::from_secs(3);
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_task_is_lost_while_the_polled_node_lives() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    cluster.wait_spread().await?;
+    let (api, stop) = (Arc::new(cluster.api()?), Arc::new(AtomicBool::new(false)));
+    let (received, mut tasks) = mpsc::unbounded_channel();
+    let (mut starters, mut workers) = (JoinSet::new(), JoinSet::new());
+    for queue in 0..QUEUES {
+        let queue = TaskQueue { name: format!("queue-{queue}"), ..Default::default() };
+        workers.spawn(poll(api.clone(), queue.clone(), received.clone()));
+        workers.spawn(poll(api.clone(), queue.clone(), received.clone()));
+        starters.spawn(start(api.clone(), queue, stop.clone()));
+    }
+    for id in [2, 3] {
+        sleep(BETWEEN).await;
+        cluster.node(id).kill();
+        sleep(BETWEEN).await;
+        cluster.node(id).start()?;
+        cluster.wait_ready().await?;
+    }
+    stop.store(true, Ordering::Relaxed);
+    let mut open = BTreeSet::new();
+    for started in starters.join_all().await {
+        open.extend(started?);
+    }
+    println!("{} activities were started", open.len());
+    while !open.is_empty() {
+        let id = timeout(PATIENCE, tasks.recv()).await.ok().flatten();
+        let id = id.with_context(|| format!("these never reached a worker: {open:?}"))?;
+        ensure!(open.remove(&id), "{id} was handed out twice");
+    }
+    ensure!(tasks.is_empty(), "one was handed out twice");
+    cluster.passed()
+}
+
+/// Starts one after the other, and returns their ids.
+async fn start(api: Arc<Api>, queue: TaskQueue, stop: Arc<AtomicBool>) -> Result<Vec<String>> {
+    let mut started = Vec::new();
+    while !stop.load(Ordering::Relaxed) {
+        let id = format!("{}-{}", queue.name, started.len());
+        let request = &StartActivityExecutionRequest {
+            namespace: NAMESPACE.into(),
+            activity_id: id.clone(),
+            request_id: id.clone(),
+            activity_type: Some(ActivityType { name: "work".into() }),
+            task_queue: Some(queue.clone()),
+            start_to_close_timeout: Some(duration(Duration::from_hours(1))),
+            retry_policy: Some(RetryPolicy { maximum_attempts: 1, ..Default::default() }),
+            ..Default::default()
+        };
+        api.read(0, Instant::now() + PATIENCE, |mut node| async move {
+            node.start_activity_execution(request.clone()).await
+        })
+        .await?;
+        started.push(id);
+    }
+    Ok(started)
+}
+
+/// Polls the first node, and tells the id of each task.
+async fn poll(api: Arc<Api>, queue: TaskQueue, received: mpsc::UnboundedSender<String>) {
+    let request = PollActivityTaskQueueRequest {
+        namespace: NAMESPACE.into(),
+        task_queue: Some(queue),
+        ..Default::default()
+    };
+    loop {
+        match api.node(0).poll_activity_task_queue(with_deadline(request.clone(), PATIENCE)).await {
+            Ok(task) if !task.get_ref().task_token.is_empty() => {
+                drop(received.send(task.into_inner().activity_id))
+            }
+            _ => sleep(Duration::from_millis(50)).await,
+        }
+    }
+}
