@@ -25,7 +25,8 @@ struct Part {
     ci: &'static [&'static str],
 }
 
-/// The process tests that only `cargo x ci --full` runs. Each is a variation of one that stays.
+/// The process tests that only `cargo x ci --full` runs. Each is a variation of one that stays, but for
+/// `no_task_is_lost`: that one needs elections within 1.5 s, which a busy machine cannot promise.
 const LONG_CLUSTER_TESTS: &[&str] = &[
     "--skip=a_node_that_leads_nothing",
     "--skip=a_leader_that_is_heard_and_hears_nobody",
