@@ -6,13 +6,14 @@
 
 use std::future::pending;
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use everlog_raft_store::{Error as StoreError, Machine, Store, Trouble};
+use everlog_raft_store::{Machine, Options, Store, Trouble};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -39,12 +40,14 @@ mod edge;
 pub(crate) mod files;
 mod neighbours;
 mod port;
+pub(crate) mod repair;
 mod strangers;
 mod web;
 
 use connections::Figures;
 use disk_space::DiskSpace;
 use port::Port;
+pub use repair::NeedsRepair;
 
 /// A node is ready if no shard is further behind than this.
 const READY_LAG_MAX: u64 = 1_000;
@@ -196,7 +199,22 @@ pub async fn run(
         let is_configured = config.peers.iter().any(|member| member.id == *node);
         peers.learn(*node, address, if is_configured { Source::Configuration } else { Source::Members })?;
     }
-    let (store, groups) = open(&config, &folder, application.machine(&config), &peers, &metrics).await?;
+    let opening = repair::Opening {
+        config: &config,
+        folder: &folder,
+        machine: application.machine(&config),
+        peers: &peers,
+        metrics: &metrics,
+        health: &health,
+        figures: &figures,
+        peer_tls: peer_tls.clone(),
+        peer_connections_max: shares.peer,
+    };
+    let mut stop = std::pin::pin!(stop);
+    let (store, groups, peer_port) = tokio::select! {
+        opened = opening.open(peer_port) => opened?,
+        () = &mut stop => return Ok(()),
+    };
     metrics::store::report(&metrics, store.clone());
     let fitness = Fitness::default();
     fitness.report(&metrics);
@@ -246,7 +264,10 @@ pub async fn run(
     let peer_connections = peer_port.listen(shares.peer, &figures)?.with_tls(peer_tls);
     let peer_server = tokio::spawn(api::serve_peers(peer_connections, peer_routes, closed.clone()));
 
-    let services = application.start(node.clone())?;
+    // It reads rows, and a read of a bad block unwinds.
+    let services = catch_unwind(AssertUnwindSafe(|| application.start(node.clone())))
+        .unwrap_or_else(|_| Err(anyhow::anyhow!("the node cannot start, and its panic is in the log")))
+        .map_err(|error| repair::explained(error, &store, &folder, &config))?;
     let _installed = peers.install(services.handlers);
     let age = Duration::from_secs(config.api.connection_age_seconds.into());
     let connections = api_port.listen(shares.api, &figures)?.with_age(age).with_tls(api_tls);
@@ -277,8 +298,8 @@ pub async fn run(
         obstacles,
     });
     let recovering = raft::recover(Recovery {
-        me: config.node_id,
         remembered: others.into_keys().collect(),
+        clock: clock.clone(),
         folder: folder.clone(),
         groups: groups.clone(),
         peers: peers.clone(),
@@ -338,14 +359,11 @@ pub async fn run(
             &metrics,
         ) => None,
         error = watch_store(&store, folder.path()) => Some(error),
+        error = repair::watch(&node) => Some(error),
         why = watch_tasks(&groups, &peers, &ports) => Some(anyhow::anyhow!(why)),
         what = services.died => Some(anyhow::anyhow!("{what} has died, and its panic is in the log")),
     };
-    // A group dies of what happened to its log, and that is the better reason.
-    let failed = match (failed, store.trouble()) {
-        (Some(_), Some(trouble)) => Some(stopped_by(&trouble, folder.path())),
-        (failed, _) => failed,
-    };
+    let failed = failed.map(|error| repair::explained(error, &store, &folder, &config));
 
     tracing::info!("stopping");
     draining.store(true, Ordering::Relaxed);
@@ -415,96 +433,22 @@ pub(crate) fn check_ports(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens what the folder holds. What is damaged is cut or set aside where other members have it: they fill the
-/// node again. A single node refuses.
-async fn open(
-    config: &Config,
-    folder: &Folder,
-    machine: Arc<dyn Machine>,
-    peers: &Peers,
-    metrics: &Metrics,
-) -> anyhow::Result<(Arc<Store>, Groups)> {
-    let has_others = !folder.others(config).is_empty();
-    let mut is_set_aside = false;
-    loop {
-        let may_lack_end = has_others && folder.recovering().is_some();
-        let opened = async {
-            let store = Arc::new(open_store(config, folder, may_lack_end).await?);
-            let groups =
-                Groups::start(config.node_id, &config.raft, &store, machine.clone(), peers, metrics).await?;
-            anyhow::Ok((store, groups))
-        };
-        let error = match opened.await {
-            Err(error) if is_damage(&error) => error,
-            opened => return opened,
-        };
-        if !has_others {
-            let advice = damaged(&error, folder.path());
-            return Err(error.context(advice));
-        }
-        let why = format!("{error:#}");
-        if !may_lack_end && matches!(damage(&error), Some(StoreError::DamagedEnd { .. })) {
-            folder.begin_recovery(&why)?;
-            continue;
-        }
-        if std::mem::replace(&mut is_set_aside, true) {
-            return Err(error);
-        }
-        let aside = folder.set_aside(&why)?;
-        tracing::error!(
-            why,
-            aside = %aside.display(),
-            "the data of this node is damaged. The other members fill it again; when it is ready, what was set \
-             aside can be deleted"
-        );
-    }
-}
-
-fn damage(error: &anyhow::Error) -> Option<&StoreError> {
-    error.chain().find_map(|cause| cause.downcast_ref::<StoreError>()).filter(|error| error.is_damage())
-}
-
-/// Whether something is wrong with what the folder holds. sled panics over some damaged files.
-fn is_damage(error: &anyhow::Error) -> bool {
-    let panicked = |cause: &(dyn std::error::Error + 'static)| {
-        cause.downcast_ref::<tokio::task::JoinError>().is_some_and(tokio::task::JoinError::is_panic)
-    };
-    damage(error).is_some() || error.chain().any(panicked)
-}
-
-/// What the operator of a single node can do.
-fn damaged(error: &anyhow::Error, folder: &Path) -> String {
-    let cut = match damage(error) {
-        Some(StoreError::DamagedEnd { .. }) => {
-            ". To do without the last write, which may have been acknowledged, keep a copy and start once with `--set \
-             store.cut_damaged_end=true`"
-        }
-        _ => "",
-    };
-    format!(
-        "the data in {} is damaged, and there is no other node that has it. Nothing was changed. Put back the damaged \
-         file from a copy of this same state: an older copy lacks what was acknowledged since{cut}",
-        folder.display()
-    )
-}
-
-/// Opens the store on a thread that may block: after a kill the tables' file takes seconds.
+/// Opens the store in `path`, which is the data directory or its quarantine, on a thread that may block: after a kill the
+/// tables' file takes seconds.
 pub(crate) async fn open_store(
     config: &Config,
     folder: &Folder,
+    path: &Path,
     may_lack_end: bool,
 ) -> anyhow::Result<Store> {
     let key = data_key::of_folder(config, folder).await?;
-    let (folder, mut options) = (config.data_dir.clone(), config.store.options());
-    options.may_lack_end |= may_lack_end;
-    options.key = key;
-    match tokio::task::spawn_blocking(move || Store::open(&folder, options)).await? {
-        Err(error) if error.is_full() => Err(no_room(&error.to_string(), &config.data_dir)),
+    let (directory, options) = (path.to_owned(), Options { may_lack_end, key, ..config.store.options() });
+    match tokio::task::spawn_blocking(move || Store::open(&directory, options)).await? {
+        Err(error) if error.is_full() => Err(no_room(&error.to_string(), path)),
         Err(error @ everlog_raft_store::Error::NotWrittenThrough(_)) => anyhow::bail!(
             "{error}. Move the data folder to ext4, XFS or Btrfs, or accept the risk with `store.unsafe_tables = true`"
         ),
-        opened => Ok(opened
-            .with_context(|| format!("the data folder {} cannot be opened", config.data_dir.display()))?),
+        opened => Ok(opened.with_context(|| format!("the data folder {} cannot be opened", path.display()))?),
     }
 }
 
@@ -592,7 +536,8 @@ fn watch_readiness(
     let folder = folder.clone();
     health.check("formed", move || match folder.initialized() {
         true => Ok(()),
-        false => Err("the cluster is not formed yet".to_owned()),
+        false => Err("the cluster is not formed yet. Start all nodes; `everlog cluster init` forms a new cluster. If nodes have lost \
+                      their data directories, put them back, or see `everlog cluster recover --help`".to_owned()),
     });
     let checked = groups.clone();
     health.check("recovered", move || checked.recovering().borrow().clone().map_or(Ok(()), Err));

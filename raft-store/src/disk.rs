@@ -61,6 +61,8 @@ pub trait DiskFile: Send + Sync + 'static {
     fn set_bytes(&self, bytes: u64) -> io::Result<()>;
     /// Makes everything written so far durable, and the length with it.
     fn sync_data(&self) -> io::Result<()>;
+    /// Asks the system to drop a range from its page cache, so that the next read comes from the device.
+    fn evict(&self, _offset: u64, _bytes: u64) {}
 
     /// Makes the file `to` bytes long by writing zeros, so that its blocks exist: overwriting them later
     /// can't run out of space, and a sync of it has no metadata to write.
@@ -183,5 +185,12 @@ impl DiskFile for OsFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    fn evict(&self, offset: u64, bytes: u64) {
+        if let Some(bytes) = std::num::NonZeroU64::new(bytes) {
+            // It is only advice.
+            let _ = rustix::fs::fadvise(&self.0, offset, Some(bytes), rustix::fs::Advice::DontNeed);
+        }
     }
 }

@@ -108,6 +108,10 @@ impl LogStore {
         (log.purged.map(|log_id| log_id.index), log.last.map(|log_id| log_id.index))
     }
 
+    pub(crate) fn vote(&self) -> Option<VoteOf<Types>> {
+        self.lock().vote
+    }
+
     pub(crate) fn last(&self) -> Option<LogIdOf<Types>> {
         self.lock().last
     }

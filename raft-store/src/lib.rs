@@ -10,12 +10,14 @@
 
 mod cipher;
 mod codec;
+mod damage;
 pub mod disk;
 mod group;
 mod keys;
 mod planted;
 mod refound;
 mod running_hash;
+mod scrub;
 mod snapshot;
 mod state;
 mod store;
@@ -65,6 +67,9 @@ pub enum Error {
     /// They can be read, and don't hold what they held.
     #[error("the tables hold other rows than were written: {0}")]
     RowsLost(String),
+    /// Fatal damage that was recorded before this start, and is still there.
+    #[error("{0}")]
+    Recorded(String),
     #[error("the file system of {0} has no synchronous files, so a power cut may damage the tables")]
     NotWrittenThrough(String),
     /// The log has them, so nothing is lost: the next start begins with them.
@@ -88,10 +93,16 @@ impl Error {
 
     /// Whether the folder has lost something that it held. What is left can't be trusted then.
     pub fn is_damage(&self) -> bool {
-        use Error::{Corrupt, Damaged, DamagedEnd, Missing, RowsLost, Tables};
+        use Error::{Corrupt, Damaged, DamagedEnd, Missing, Recorded, RowsLost, Tables};
         matches!(
             self,
-            Corrupt { .. } | DamagedEnd { .. } | Missing { .. } | Damaged { .. } | Tables(_) | RowsLost(_)
+            Corrupt { .. }
+                | DamagedEnd { .. }
+                | Missing { .. }
+                | Damaged { .. }
+                | Tables(_)
+                | RowsLost(_)
+                | Recorded(_)
         )
     }
 

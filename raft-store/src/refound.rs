@@ -12,8 +12,8 @@ use futures::stream;
 use openraft::{
     EntryPayload, Membership, RaftLogReader,
     impls::leader_id_adv::LeaderId,
-    storage::RaftStateMachine,
-    type_config::alias::{EntryOf, LogIdOf},
+    storage::{RaftLogStorage as _, RaftStateMachine},
+    type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
 
 use crate::{Batch, Member, Payload, StateMachine, Types};
@@ -56,6 +56,12 @@ impl StateMachine {
 
     /// Applies a last payload, and makes this node the only voter. Follows [`apply_log`](Self::apply_log).
     pub async fn refound(&mut self, last: Option<Payload>, me: u64, member: Member) -> io::Result<()> {
+        // A salvaged log may have lost its votes, and no term may come before that of the rows.
+        let vote =
+            VoteOf::<Types>::new(self.mark.applied.map_or(0, |applied| applied.leader_id.term) + 1, me);
+        if self.log.vote().is_none_or(|saved| saved < vote) {
+            self.log.save_vote(&vote).await?;
+        }
         let alone = Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, member)]));
         let alone = EntryPayload::Membership(alone.map_err(io::Error::other)?);
         for payload in last.map(EntryPayload::Normal).into_iter().chain([alone]) {

@@ -1,5 +1,6 @@
 //! A node's store: the log, the tables, and the groups that live on both.
 
+mod salvage;
 mod tidy;
 
 use std::{
@@ -11,20 +12,25 @@ use std::{
         atomic::{AtomicBool, AtomicU64},
     },
     thread::JoinHandle,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use openraft::{EntryPayload, RaftLogReader as _, type_config::alias::SnapshotMetaOf};
+use openraft::{
+    EntryPayload, RaftLogReader as _,
+    type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf},
+};
 
 use crate::{
     Error, Key, Trouble,
+    damage::{self, Damage, DamageRecord, RecordingTable},
     disk::{
         Disk, Lock, OsDisk,
         watched::{Waits, WatchedDisk, WatchedTable},
     },
     group::LogStore,
     running_hash::{RunningHash, SpanHash},
+    scrub::{Scrub, ScrubMetrics},
     snapshot::{SnapshotMetrics, SnapshotWriter},
     state::{self, StateMachine},
     table::{
@@ -34,12 +40,13 @@ use crate::{
         settle::Settler,
         shelf::Shelf,
         sled_table::SledTable,
+        sstable::SsTable,
     },
     types::{Machine, Types},
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
 };
 
-const TABLES_FOLDER: &str = "tables";
+const TABLES_FOLDER: &str = damage::SLED;
 const LOCK_FILE: &str = "lock";
 
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +62,8 @@ pub struct Options {
     pub may_lack_end: bool,
     /// Encrypts entries and rows. A store has the same key, or none, for all its life; another one looks like damage.
     pub key: Option<Key>,
+    /// The scrub reads every stored byte at least once in this time.
+    pub scrub_period: Duration,
 }
 
 impl Default for Options {
@@ -67,6 +76,7 @@ impl Default for Options {
             unsafe_tables: false,
             may_lack_end: false,
             key: None,
+            scrub_period: Duration::from_secs(24 * 3600),
         }
     }
 }
@@ -81,6 +91,8 @@ struct Inner {
     tables: Tables,
     flusher: Arc<Flusher>,
     settler: Arc<Settler>,
+    damage: Arc<DamageRecord>,
+    scrubbed: Arc<ScrubMetrics>,
     snapshots: Arc<SnapshotMetrics>,
     running_hashes: Mutex<BTreeMap<u64, RunningHash>>,
     /// Groups that are in the log and not opened yet.
@@ -90,7 +102,7 @@ struct Inner {
     purged: Arc<AtomicBool>,
     may_lack_end: bool,
     key: Option<Key>,
-    /// The checkpointer and the compactor.
+    /// The checkpointer, the compactor and the scrub.
     threads: Mutex<Vec<JoinHandle<()>>>,
     waits: Waits,
     /// Held for as long as the store is open.
@@ -120,6 +132,12 @@ pub struct StoreMetrics {
     pub merged_bytes: u64,
     /// Rows that have come to rest in sled.
     pub settled_rows: u64,
+    /// Bytes that the scrub has verified, its complete passes, and the Unix time in seconds at which the last one ended.
+    pub scrubbed_bytes: u64,
+    pub scrub_passes: u64,
+    pub scrub_ended: u64,
+    /// 1 while [`Store::damage`] reports something.
+    pub damaged: u64,
     pub snapshots_written: u64,
     pub snapshots_installed: u64,
 }
@@ -127,22 +145,45 @@ pub struct StoreMetrics {
 impl Store {
     /// Opens the store of a folder, alone.
     pub fn open(folder: &Path, options: Options) -> Result<Store, Error> {
-        let disk = OsDisk::open(folder).map_err(Error::io(folder.display().to_string()))?;
-        let lock = lock(&disk)?;
-        let base = SledTable::open(&folder.join(TABLES_FOLDER), options.cache_bytes, options.unsafe_tables)?;
-        Store::assemble(Arc::new(disk), lock, Arc::new(base), options)
+        let (disk, lock, base) = open_files(folder, &options)?;
+        let sled_bytes =
+            std::fs::metadata(folder.join(TABLES_FOLDER).join("db")).map_or(0, |file| file.len());
+        Store::assemble(disk, lock, base, sled_bytes, options)
     }
 
     /// The same over any disk and any durable map.
     pub fn over(disk: Arc<dyn Disk>, base: Arc<dyn OrderedTable>, options: Options) -> Result<Store, Error> {
         let lock = lock(&*disk)?;
-        Store::assemble(disk, lock, base, options)
+        Store::assemble(disk, lock, base, 0, options)
+    }
+
+    /// Makes a damaged store open again by dropping what is unreadable and accepting the rest as it is. Returns a
+    /// sentence for each piece of damage. Afterwards the store must be opened with [`Options::may_lack_end`], and must
+    /// not go on as a replica beside others: its rows may differ from theirs.
+    ///
+    /// # Errors
+    ///
+    /// If a whole SSTable, its directory block, or sled's file is unreadable. Nothing can be said of the rows then.
+    pub fn salvage(folder: &Path, options: Options) -> Result<Vec<String>, Error> {
+        let (disk, _lock, base) = open_files(folder, &options)?;
+        salvage::salvage(&disk, base, &options)
+    }
+
+    /// The same over any disk and any durable map.
+    #[cfg(test)]
+    pub(crate) fn salvage_over(
+        disk: Arc<dyn Disk>,
+        base: Arc<dyn OrderedTable>,
+        options: Options,
+    ) -> Result<Vec<String>, Error> {
+        salvage::salvage(&disk, base, &options)
     }
 
     fn assemble(
         disk: Arc<dyn Disk>,
         lock: Lock,
         base: Arc<dyn OrderedTable>,
+        sled_bytes: u64,
         mut options: Options,
     ) -> Result<Store, Error> {
         if options.key.is_some() {
@@ -152,11 +193,20 @@ impl Store {
         let waits = Waits::default();
         let disk: Arc<dyn Disk> = Arc::new(WatchedDisk { disk, waits: waits.clone() });
         let base: Arc<dyn OrderedTable> = Arc::new(WatchedTable::new(base, waits.clone()));
-        let shelf = Arc::new(Shelf::new(disk.clone(), options.key)?);
+        let damage = Arc::new(DamageRecord::open(disk.clone())?);
+        let base: Arc<dyn OrderedTable> = Arc::new(RecordingTable { table: base, damage: damage.clone() });
+        let shelf = Arc::new(Shelf::new(disk.clone(), options.key, damage.clone())?);
         let settler = Arc::new(Settler::open(&*disk, base.clone())?);
         let sorted = shelf.open_all(settler.scrubber.last().0)?;
         let is_settling = settler.resume(sorted.first())?;
         settler.scrubber.opened(&*base, is_settling)?;
+        if let Some(known) = damage.known() {
+            if !persists(&known, &sorted, &settler, &*base) {
+                damage.clear()?;
+            } else if known.is_fatal {
+                return Err(Error::Recorded(known.why));
+            }
+        }
         let marks = match sorted.last() {
             Some(newest) => newest.about().marks.clone(),
             None => checkpoint::read_marks(&*base)?,
@@ -165,7 +215,7 @@ impl Store {
         let (wal, recovered) = wal::open(disk, options.wal, options.may_lack_end)?;
         let is_base_used = settler.scrubber.last().0 > 0 || is_settling;
         let overlay_bytes_max = options.checkpoint.overlay_bytes_max;
-        let tables = Tables::new(base, is_base_used, sorted, marks, overlay_bytes_max);
+        let tables = Tables::new(base, is_base_used, sorted, marks, overlay_bytes_max, damage.clone());
         let barrier = wal.clone();
         let flusher = Arc::new(Flusher::new(shelf.clone(), last, Box::new(move || barrier.barrier())));
         let inner = Arc::new(Inner {
@@ -173,6 +223,8 @@ impl Store {
             tables: tables.clone(),
             flusher: flusher.clone(),
             settler: settler.clone(),
+            damage: damage.clone(),
+            scrubbed: Arc::default(),
             snapshots: Arc::default(),
             running_hashes: Mutex::default(),
             recovered: Mutex::new(recovered),
@@ -194,6 +246,15 @@ impl Store {
         });
         let checkpointer =
             Checkpointer { tables: tables.clone(), flusher, options: options.checkpoint, tidy };
+        let scrub = Scrub {
+            wal: inner.wal.clone(),
+            tables: tables.clone(),
+            settler: settler.clone(),
+            damage,
+            metrics: inner.scrubbed.clone(),
+            period: options.scrub_period,
+            sled_bytes,
+        };
         let compactor = Compactor {
             tables,
             shelf,
@@ -205,6 +266,7 @@ impl Store {
         let checkpointer = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
         inner.threads().push(checkpointer);
         inner.threads().push(compactor.start().map_err(Error::io("the compaction thread"))?);
+        inner.threads().push(scrub.start().map_err(Error::io("the scrub thread"))?);
         Ok(Store { inner })
     }
 
@@ -283,10 +345,28 @@ impl Store {
         self.inner.running_hashes().get(&group).map(|running| running.since(since)).unwrap_or_default()
     }
 
-    /// The rows are not those that they should be, as other members can tell. The node can't go on, and every later
-    /// start says so.
-    pub fn condemn(&self, why: &str) -> Result<(), Error> {
-        self.inner.tables.condemn(&self.inner.settler.scrubber, why)
+    /// The greatest vote that a group has saved, and the last entry that it has in its log or in its rows. Neither waits
+    /// for the group, which may hang with the disk.
+    pub fn hard_state(&self, group: u64) -> (Option<VoteOf<Types>>, Option<LogIdOf<Types>>) {
+        let log = self.inner.groups().get(&group).cloned();
+        let (vote, last) = log.map(|log| (log.vote(), log.last())).unwrap_or_default();
+        (vote, last.max(self.inner.tables.mark(group).and_then(|mark| mark.applied)))
+    }
+
+    /// Known damage, if there is any. Unless [`trouble`](Self::trouble) says otherwise the store goes on, and serves no
+    /// damaged byte; it should be replaced from a good copy.
+    pub fn damage(&self) -> Option<String> {
+        self.inner.damage.known().map(|known| known.why)
+    }
+
+    /// Reads all rows now, at full speed, and fails at the first damage. Nothing may be applied meanwhile.
+    pub fn verify(&self) -> Result<(), Error> {
+        for table in self.inner.tables.sorted().iter() {
+            (0..table.blocks()).try_for_each(|block| table.block(block).map(drop))?;
+        }
+        self.inner.settler.scrubber.begin_again();
+        while self.inner.settler.verify()?.is_some() {}
+        self.damage().map_or(Ok(()), |why| Err(Error::Recorded(why)))
     }
 
     /// By group, if the log takes more than it should: its last entry that should go, once it is in a snapshot.
@@ -326,6 +406,10 @@ impl Store {
             sorted_bytes: sorted.iter().map(|table| table.bytes()).sum(),
             merged_bytes: read(&made.merged_bytes),
             settled_rows: read(&made.settled_rows),
+            scrubbed_bytes: read(&self.inner.scrubbed.bytes),
+            scrub_passes: read(&self.inner.scrubbed.passes),
+            scrub_ended: read(&self.inner.scrubbed.ended),
+            damaged: u64::from(self.damage().is_some()),
             snapshots_written: read(&self.inner.snapshots.written),
             snapshots_installed: read(&self.inner.snapshots.installed),
         }
@@ -386,6 +470,28 @@ fn check(group: u64, log: &LogStore, applied: Option<u64>, installed: Option<u64
     Ok(())
 }
 
+/// Whether recorded damage is still there. Opening the log verifies all of it, so a segment needs no check here.
+fn persists(known: &Damage, sorted: &[Arc<SsTable>], settler: &Settler, base: &dyn OrderedTable) -> bool {
+    match known.file.as_str() {
+        "" => true,
+        damage::SLED => settler.scrubber.verify_all(base).is_err(),
+        file => {
+            let table = sorted.iter().find(|table| table.name() == file);
+            table.is_some_and(|table| (0..table.blocks()).any(|block| table.block(block).is_err()))
+        }
+    }
+}
+
+fn open_files(
+    folder: &Path,
+    options: &Options,
+) -> Result<(Arc<dyn Disk>, Lock, Arc<dyn OrderedTable>), Error> {
+    let disk = OsDisk::open(folder).map_err(Error::io(folder.display().to_string()))?;
+    let lock = lock(&disk)?;
+    let base = SledTable::open(&folder.join(TABLES_FOLDER), options.cache_bytes, options.unsafe_tables)?;
+    Ok((Arc::new(disk), lock, Arc::new(base)))
+}
+
 fn lock(disk: &dyn Disk) -> Result<Lock, Error> {
     disk.lock(LOCK_FILE).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => Error::Locked(disk.describe()),
@@ -416,7 +522,7 @@ impl Inner {
         let threads = std::mem::take(&mut *self.threads());
         let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
         if ended.iter().any(Result::is_err) {
-            return Err(Error::ThreadDied("checkpointing or compaction"));
+            return Err(Error::ThreadDied("checkpointing, compaction or scrub"));
         }
         self.wal.close()
     }

@@ -46,7 +46,7 @@ use scan::Sought;
 use sstable::{KeyHash, SsTable};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Error, codec, keys, types::Types};
+use crate::{Error, codec, damage::DamageRecord, keys, types::Types};
 
 /// A row's value.
 #[derive(Clone)]
@@ -220,6 +220,7 @@ struct Shared {
     /// Whether the durable table has rows, or is about to.
     is_base_used: AtomicBool,
     checkpoints: checkpoint::Checkpoints,
+    damage: Arc<DamageRecord>,
 }
 
 impl Tables {
@@ -229,11 +230,12 @@ impl Tables {
         sorted: Vec<Arc<SsTable>>,
         marks: Marks,
         overlay_bytes_max: usize,
+        damage: Arc<DamageRecord>,
     ) -> Tables {
         let checkpoints = checkpoint::Checkpoints::new(&marks, overlay_bytes_max);
         let layers = RwLock::new(Layers { sorted: Arc::new(sorted), marks, ..Layers::default() });
         let is_base_used = AtomicBool::new(is_base_used);
-        Tables { shared: Arc::new(Shared { layers, base, is_base_used, checkpoints }) }
+        Tables { shared: Arc::new(Shared { layers, base, is_base_used, checkpoints, damage }) }
     }
 
     fn layers(&self) -> RwLockReadGuard<'_, Layers> {
@@ -310,10 +312,6 @@ impl Tables {
 
     pub(crate) fn mark(&self, group: u64) -> Option<Mark> {
         self.layers().marks.get(&group).cloned()
-    }
-
-    pub(crate) fn base(&self) -> &dyn OrderedTable {
-        &*self.shared.base
     }
 
     /// The durable table, unless there is nothing in it. To be asked behind a look at the other layers.

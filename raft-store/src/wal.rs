@@ -36,6 +36,9 @@ use crate::{Error, Trouble, disk::Disk};
 /// Of the first segment, since a node starts often, and of the one in which a quiet log goes on.
 pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 
+/// Bytes of a segment that are verified at once, unless a record is larger.
+const VERIFY_BYTES: u64 = 1 << 20;
+
 /// How the log is cut and gathered.
 #[derive(Clone, Copy, Debug)]
 pub struct WalOptions {
@@ -112,6 +115,8 @@ struct Shared {
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// The log goes on in this segment, made small, and those before it are too many.
     shrunk_to: AtomicU64,
+    /// The segment that is written to, and the offset at which its durable records end.
+    durable_end: Mutex<(u64, u64)>,
 }
 
 impl Shared {
@@ -130,7 +135,12 @@ impl Shared {
             options,
             threads: Mutex::default(),
             shrunk_to: AtomicU64::new(0),
+            durable_end: Mutex::default(),
         }
+    }
+
+    fn durable_end(&self) -> MutexGuard<'_, (u64, u64)> {
+        self.durable_end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn segments(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Segment>>> {
@@ -203,6 +213,54 @@ impl Wal {
         let read = segment.ok_or_else(gone)?.file.read_at(from.offset, &mut content);
         content.truncate(read.map_err(Error::io(path()))?);
         Ok(content)
+    }
+
+    pub(crate) fn segment_numbers(&self) -> Vec<u64> {
+        self.shared.segments().keys().copied().collect()
+    }
+
+    /// Verifies a piece of a segment, and returns the offset of the next piece. `None` at the end, or if the segment is
+    /// gone. The first piece begins at 0.
+    pub(crate) fn verify(&self, number: u64, offset: u64) -> Result<Option<u64>, Error> {
+        let (current, durable) = *self.shared.durable_end();
+        let segment = self.shared.segments().get(&number).cloned();
+        let Some(segment) = segment.filter(|_| number <= current) else { return Ok(None) };
+        let end = if number == current { durable } else { segment.bytes };
+        let read = |from: u64, bytes: u64| {
+            let mut content = vec![0; bytes.min(end - from) as usize];
+            segment.file.evict(from, content.len() as u64);
+            let read = segment.file.read_at(from, &mut content).map_err(Error::io(segment::path(number)))?;
+            content.truncate(read);
+            Ok::<_, Error>(content)
+        };
+        let bad = |what| self.damaged(&Place { segment: number, offset, bytes: 0 }, what);
+        if offset >= end {
+            return Ok(None);
+        }
+        if offset == 0 {
+            let is_good = segment::is_header(&read(0, segment::HEADER_BYTES)?, number);
+            return if is_good {
+                Ok(Some(segment::HEADER_BYTES))
+            } else {
+                Err(bad("the header has changed"))
+            };
+        }
+        let first = record::claimed_size(&read(offset, record::HEADER_BYTES as u64)?).unwrap_or_default();
+        let content = read(offset, VERIFY_BYTES.max(first.min(record::RECORD_BYTES_MAX) as u64))?;
+        let mut good = 0;
+        while let Some(record) = record::read(&content[good..]) {
+            good += record.bytes;
+        }
+        if good > 0 {
+            return Ok(Some(offset + good as u64));
+        }
+        // Only zeros may follow the last record of a finished segment.
+        for from in (offset..end).step_by(VERIFY_BYTES as usize) {
+            if number == current || read(from, VERIFY_BYTES)?.iter().any(|byte| *byte != 0) {
+                return Err(bad("a record has changed"));
+            }
+        }
+        Ok(None)
     }
 
     pub(crate) fn damaged(&self, place: &Place, what: &str) -> Error {

@@ -167,6 +167,8 @@ pub struct Store {
     /// New work is refused when less than this is free on the disks of too many nodes, or less than a tenth of a
     /// small disk. 0 never.
     pub free_bytes_min: u64,
+    /// The scrub verifies every stored byte at least once in so many seconds.
+    pub scrub_seconds: u64,
     /// Start also on a file system that has no synchronous files (NFS, ZFS, FUSE), where a power cut may damage the
     /// tables. ext4, XFS, Btrfs and overlays of them have them.
     pub unsafe_tables: bool,
@@ -291,7 +293,7 @@ impl Default for Raft {
 
 impl Default for Store {
     fn default() -> Self {
-        let Options { wal, checkpoint, cache_bytes, .. } = Options::default();
+        let Options { wal, checkpoint, cache_bytes, scrub_period, .. } = Options::default();
         Self {
             segment_bytes: wal.segment_bytes,
             log_bytes_max: wal.log_bytes_max,
@@ -301,6 +303,7 @@ impl Default for Store {
             sorted_bytes_max: checkpoint.sorted_bytes_max,
             cache_bytes,
             free_bytes_min: 1 << 30,
+            scrub_seconds: scrub_period.as_secs(),
             unsafe_tables: false,
             cut_damaged_end: false,
         }
@@ -357,6 +360,11 @@ impl Config {
         )?;
         require(self.store.cache_bytes >= 1 << 20, "store.cache_bytes", "must be at least 1 MiB")?;
         require(self.store.checkpoint_seconds > 0, "store.checkpoint_seconds", "must not be 0")?;
+        require(
+            (1..=365 * 86_400).contains(&self.store.scrub_seconds),
+            "store.scrub_seconds",
+            "must be between 1 second and a year",
+        )?;
         require(self.backup.every_seconds > 0, "backup.every_seconds", "must not be 0")?;
         require(self.backup.keep > 0, "backup.keep", "must not be 0")?;
         require(self.peers.len() <= FOUNDERS_MAX, "peers", "must not be more than 7; further nodes join")?;
@@ -417,7 +425,7 @@ impl Store {
     pub fn options(&self) -> Options {
         let (cache_bytes, unsafe_tables) = (self.cache_bytes, self.unsafe_tables);
         let mut options = Options { cache_bytes, unsafe_tables, ..Options::default() };
-        options.may_lack_end = self.cut_damaged_end;
+        options.scrub_period = Duration::from_secs(self.scrub_seconds);
         options.wal.segment_bytes = self.segment_bytes;
         options.wal.log_bytes_max = self.log_bytes_max;
         options.wal.batch_bytes_max = self.batch_bytes_max;

@@ -42,6 +42,8 @@ pub enum Grade {
 pub enum Cause {
     Clock,
     Disk,
+    /// Its store has a bad block, which it could not send to a follower.
+    Damage,
     /// It is drained, or leaves the cluster.
     Operator,
     /// No other node can call it.
@@ -53,6 +55,7 @@ impl Cause {
         match self {
             Cause::Clock => "clock",
             Cause::Disk => "disk",
+            Cause::Damage => "damage",
             Cause::Network => "network",
             Cause::Operator => "operator",
         }
@@ -94,7 +97,7 @@ impl Fitness {
         metrics.register(|registry| registry.register("everlog_unfit_to_lead", help, unfit.clone()));
         let fitness = self.clone();
         metrics.on_scrape(move || {
-            for cause in [Cause::Clock, Cause::Disk, Cause::Operator, Cause::Network] {
+            for cause in [Cause::Clock, Cause::Disk, Cause::Damage, Cause::Operator, Cause::Network] {
                 let label = KindLabel { kind: cause.name() };
                 unfit.get_or_create(&label).set(i64::from(fitness.check(cause).is_err()));
             }

@@ -6,6 +6,7 @@
 mod apart;
 mod members;
 mod recover;
+mod vouch;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -69,8 +70,10 @@ enum Command {
     Drain(members::Target),
     /// Let a drained node lead again.
     Resume(members::Target),
-    /// Make a new cluster of one stopped node, when the majority is gone for good. Writes may be lost.
+    /// Make a new cluster of one stopped node, when the quorum is gone for good or its data is damaged. Writes may be lost.
     Recover(recover::Options),
+    /// Let a node whose data directory is a complete copy vote again, without waiting for absent nodes.
+    Vouch(vouch::Options),
     /// Move the leadership of a shard.
     TransferLeader {
         #[arg(long)]
@@ -97,6 +100,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     runtime()?.block_on(async move {
         match options.command {
             Command::Recover(options) => recover::run(options).await,
+            Command::Vouch(asked) => vouch::run(&address, &asked).await,
             Command::Init => init(&address).await,
             Command::Status => status(&address, options.json).await,
             Command::Members { watch } => members::list(&address, options.json, watch).await,

@@ -1,7 +1,10 @@
 //! `everlog server`: one node of a cluster.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use sd_notify::NotifyState;
@@ -12,6 +15,9 @@ use crate::base::config::Config;
 use crate::host;
 use crate::shells::everlog::Everlog;
 use crate::{base::tls::Tls, consensus::peer};
+
+/// Keeps a node whose disk can neither be read nor written from restarting in a tight loop.
+const RESTART_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -105,7 +111,22 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     });
     // What still waits for a disk that hangs is not waited for.
     runtime.shutdown_background();
-    ended
+    match ended {
+        Err(error) if error.is::<host::NeedsRepair>() => Err(restart(error)),
+        ended => ended,
+    }
+}
+
+/// Replaces this process by a new one with the same arguments, so that a repair needs no supervisor. Returns only if
+/// that fails.
+fn restart(error: anyhow::Error) -> anyhow::Error {
+    tracing::warn!("{error:#}");
+    std::thread::sleep(RESTART_AFTER);
+    let mut arguments = std::env::args_os();
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let name = arguments.next().unwrap_or_default();
+    let failed = Command::new(program.map_or(name, PathBuf::into_os_string)).args(arguments).exec();
+    error.context(format!("cannot restart the process ({failed}); start the node again"))
 }
 
 /// Runs a node until it is told to stop, and logs where it can be reached.

@@ -20,15 +20,21 @@ use serde::{Deserialize, Serialize};
 use crate::base::config::Config;
 use crate::consensus::peer::Start;
 
+mod loss;
+
+pub use loss::{Loss, LossKind, Timeline, Waiver};
+
 /// Who the folder belongs to.
 const IDENTITY_FILE: &str = "identity.json";
 /// Held by the process that uses the folder.
 const LOCK_FILE: &str = "node.lock";
 /// The form of all that is in the folder. It changes with that of any entry, row or file, since a node would otherwise
 /// take what an earlier build wrote for damage.
-pub const FORM: u32 = 7;
+pub const FORM: u32 = 8;
 /// Everything that the store keeps: what is set aside when it is damaged.
 const STORE_FOLDERS: [&str; 3] = ["log", "sorted", "tables"];
+/// The subdirectory in which they are gathered, before it gets its final name.
+const QUARANTINE_NEW: &str = "damaged-new";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -81,7 +87,9 @@ struct Identity {
     /// Where the folder lies: another place means that it is a copy, perhaps an old one.
     place: Option<String>,
     /// Why the node may have forgotten what it promised, until it has caught up with the others.
-    recovering: Option<String>,
+    recovering: Option<Loss>,
+    #[serde(default)]
+    timeline: Timeline,
     /// The latest start of this node, and of each other one.
     #[serde(default)]
     start: Start,
@@ -100,6 +108,18 @@ struct Identity {
     /// Of the data key, if the folder is encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_hash: Option<u64>,
+}
+
+impl Identity {
+    /// Records a loss. One that adds to another is of the worse kind, and no decision about the first applies to it.
+    fn lose(&mut self, kind: LossKind, why: &str) {
+        let id = format!("{}/{}/{kind:?}", self.place.as_deref().unwrap_or_default(), self.start.token);
+        let (kind, why, quarantine) = match self.recovering.take() {
+            Some(earlier) if earlier.kind >= kind => (earlier.kind, earlier.why, earlier.quarantine),
+            _ => (kind, why.to_owned(), None),
+        };
+        self.recovering = Some(Loss { kind, why, id, waiver: None, quarantine });
+    }
 }
 
 /// What is asked of an identity file before anything else.
@@ -163,11 +183,9 @@ impl Folder {
             return Err(Error::OtherNode { path: path.to_owned(), owner: identity.node_id, me });
         }
         if identity.place != place {
-            if identity.initialized && identity.place.is_some() {
-                let why = "its data folder was copied, or restored from a copy".to_owned();
-                identity.recovering.get_or_insert(why);
+            if std::mem::replace(&mut identity.place, place).is_some() && identity.initialized {
+                identity.lose(LossKind::Copied, "its data directory was copied, or restored from a copy");
             }
-            identity.place = place;
             write(path, &identity)?;
         }
         Ok(Self { path: path.to_owned(), identity: Mutex::new(identity), _lock: lock })
@@ -259,7 +277,7 @@ impl Folder {
         self.change(|it| {
             (it.cluster_id, it.initialized, it.recovering, it.refounding) =
                 (Some(cluster_id), true, None, false);
-            (it.others, it.other_starts) = Default::default();
+            (it.others, it.other_starts, it.timeline) = Default::default();
             it.removed.extend(former);
             it.removed.remove(&it.node_id);
         })
@@ -322,13 +340,42 @@ impl Folder {
 
     /// Why the node may have forgotten what it promised.
     pub fn recovering(&self) -> Option<String> {
+        self.loss().map(|loss| loss.why)
+    }
+
+    pub fn loss(&self) -> Option<Loss> {
         self.identity().recovering.clone()
     }
 
+    /// The loss and the timeline, at one moment.
+    pub fn standing(&self) -> (Option<Loss>, Timeline) {
+        let identity = self.identity();
+        (identity.recovering.clone(), identity.timeline.clone())
+    }
+
     /// Remembers that the node may have forgotten something.
-    pub fn begin_recovery(&self, why: &str) -> Result<(), Error> {
+    pub fn begin_recovery(&self, kind: LossKind, why: &str) -> Result<(), Error> {
+        self.change(|identity| identity.lose(kind, why))
+    }
+
+    /// Records an operator's word for the data. False unless the node has this loss, and has data.
+    pub fn vouch(&self, id: &str) -> Result<bool, Error> {
+        let mut is_vouched = false;
         self.change(|identity| {
-            identity.recovering.get_or_insert_with(|| why.to_owned());
+            let loss =
+                identity.recovering.as_mut().filter(|loss| loss.id == id && loss.kind != LossKind::Total);
+            is_vouched = loss.map(|loss| loss.waiver = Some(Waiver::Operator)).is_some();
+        })?;
+        Ok(is_vouched)
+    }
+
+    /// Enters a timeline, and takes the waiver under which it began, if there is none yet.
+    pub fn enter_timeline(&self, timeline: Timeline, waiver: Option<Waiver>) -> Result<(), Error> {
+        self.change(|identity| {
+            identity.timeline = timeline;
+            if let Some(loss) = &mut identity.recovering {
+                loss.waiver = loss.waiver.or(waiver);
+            }
         })
     }
 
@@ -342,25 +389,53 @@ impl Folder {
         self.change(|identity| {
             identity.cluster_id = Some(cluster_id.to_owned());
             identity.initialized = true;
-            identity.recovering = Some(why.to_owned());
+            identity.lose(LossKind::Total, why);
         })
     }
 
-    /// Moves what the store kept to a folder of its own, whose path is returned, and begins with nothing.
-    pub fn set_aside(&self, why: &str) -> Result<PathBuf, Error> {
-        self.begin_recovery(why)?;
-        let aside = |number: u64| self.path.join(format!("damaged-{number}"));
-        let aside = (1..).map(aside).find(|path| !path.exists()).unwrap_or_default();
-        let io = |source| Error::Io { path: aside.clone(), source };
-        fs::create_dir(&aside).map_err(io)?;
-        for folder in STORE_FOLDERS {
-            match fs::rename(self.path.join(folder), aside.join(folder)) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(io(error)),
-                Ok(()) | Err(_) => {}
+    /// Moves the store into a subdirectory `damaged-N`, whose path is returned, so that the node begins with nothing.
+    pub fn quarantine(&self, why: &str) -> Result<PathBuf, Error> {
+        let name = self.next_quarantine();
+        self.change(|identity| {
+            identity.lose(LossKind::Total, why);
+            if let Some(loss) = &mut identity.recovering {
+                // A half-filled replacement is no better a last resort than what it was to replace.
+                loss.quarantine.get_or_insert(name);
             }
+        })?;
+        let new = self.path.join(QUARANTINE_NEW);
+        fs::create_dir_all(&new).map_err(|source| Error::Io { path: new, source })?;
+        Ok(self.finish_quarantine()?.unwrap_or_default())
+    }
+
+    /// Finishes a move into quarantine, if one has begun: a crash may have interrupted it.
+    pub fn finish_quarantine(&self) -> Result<Option<PathBuf>, Error> {
+        let (new, done) = (self.path.join(QUARANTINE_NEW), self.path.join(self.next_quarantine()));
+        if !new.exists() {
+            return Ok(None);
         }
-        File::open(&self.path).and_then(|folder| folder.sync_all()).map_err(io)?;
-        Ok(aside)
+        let moved = || {
+            for folder in STORE_FOLDERS.into_iter().filter(|folder| self.path.join(folder).exists()) {
+                fs::rename(self.path.join(folder), new.join(folder))?;
+            }
+            File::open(&new)?.sync_all()?;
+            fs::rename(&new, &done)?;
+            File::open(&self.path)?.sync_all()
+        };
+        moved().map_err(|source| Error::Io { path: new.clone(), source })?;
+        Ok(Some(done))
+    }
+
+    fn next_quarantine(&self) -> String {
+        (1..)
+            .map(|number| format!("damaged-{number}"))
+            .find(|name| !self.path.join(name).exists())
+            .unwrap_or_default()
+    }
+
+    /// The quarantined store, as long as its replacement is incomplete.
+    pub fn last_resort(&self) -> Option<PathBuf> {
+        Some(self.path.join(self.loss()?.quarantine?)).filter(|path| path.exists())
     }
 
     /// The start of this process.
@@ -381,6 +456,11 @@ impl Folder {
     /// The latest start of each other node that this one has heard of.
     pub fn other_starts(&self) -> BTreeMap<u64, Start> {
         self.identity().other_starts.clone()
+    }
+
+    /// Forgets starts that belong to another timeline. They would make the other nodes look like old copies.
+    pub fn forget_other_starts(&self) -> Result<(), Error> {
+        self.change(|identity| identity.other_starts.clear())
     }
 
     pub fn remember_start(&self, node: u64, start: &Start) -> Result<(), Error> {
@@ -526,7 +606,7 @@ mod tests {
     /// A change of it, or of anything else that is stored, is a new form of the folder.
     #[test]
     fn an_identity_is_what_it_was() {
-        const GOLDEN: &str = include_str!("../../golden/identity-7.json");
+        const GOLDEN: &str = include_str!("../../golden/identity-8.json");
         let start = |number, token: &str, before: &str| Start {
             number,
             token: token.to_owned(),
@@ -541,7 +621,14 @@ mod tests {
             initialized: true,
             shards: 16,
             place: Some("place".to_owned()),
-            recovering: Some("reason".to_owned()),
+            recovering: Some(Loss {
+                kind: LossKind::Copied,
+                why: "reason".to_owned(),
+                id: "loss".to_owned(),
+                waiver: Some(Waiver::AllCopies),
+                quarantine: Some("damaged-1".to_owned()),
+            }),
+            timeline: Timeline { term: 1_500, losses: ["loss".to_owned()].into(), is_of_copies: true },
             start: start(5, "this", "last"),
             other_starts: [(1, start(7, "other", "before"))].into(),
             joined: true,

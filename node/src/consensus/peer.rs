@@ -137,6 +137,26 @@ impl Identity {
         self.starts.doubt(why);
     }
 
+    /// Lets a recovering node use its id towards the others. From then on they reject its earlier starts.
+    pub fn claim(&self) {
+        self.starts.claim();
+    }
+
+    /// False while this node is recovering and has not [claimed](Self::claim) its id.
+    pub fn has_claimed(&self) -> bool {
+        self.starts.has_claimed()
+    }
+
+    /// The token of the latest start of each other node.
+    pub fn admitted_starts(&self) -> Vec<String> {
+        self.starts.admitted()
+    }
+
+    /// Whether another node took this process for the latest start of its id when it answered.
+    pub fn is_admitted_by(&self, status: &proto::StatusReply) -> bool {
+        status.admitted_starts.contains(&self.starts.token())
+    }
+
     /// Returns when this node must recover, and its folder knows.
     pub async fn doubted(&self) {
         self.starts.doubted().await;

@@ -38,6 +38,7 @@ mod propose;
 mod purge;
 mod recovery;
 mod snapshot;
+mod survey;
 mod wire;
 
 pub use balance::{balance, hand_over, hand_over_to, willing};
@@ -50,6 +51,7 @@ pub use membership::{Membership, Step, Wanted};
 pub use observer::inform_observers;
 pub use propose::{Applied, Proposal, ProposeError};
 pub use recovery::{Recovery, recover};
+pub use survey::Survey;
 
 /// The types that openraft is used with.
 pub(crate) use everlog_raft_store::Types as C;

@@ -56,7 +56,12 @@ impl proto::admin_server::Admin for Admin {
         _request: Request<proto::StatusRequest>,
     ) -> Result<Response<proto::StatusReply>, Status> {
         let (ready, checks) = self.health.ready();
-        let not_ready = checks.lines().filter(|line| line.starts_with("[-]")).collect::<Vec<_>>().join("\n");
+        let not_ready = failing(&checks);
+        // Before the groups are read: a node that recovers counts on that order.
+        let (admitted_starts, has_claimed) = (self.identity.admitted_starts(), self.identity.has_claimed());
+        let (loss, timeline) = self.folder.standing();
+        let mut groups = self.groups.statuses();
+        groups.iter_mut().for_each(|group| group.intact &= has_claimed);
         let member = |(node_id, member): (u64, everlog_raft_store::Member)| proto::MemberStatus {
             node_id,
             peer_address: member.peer_address,
@@ -85,11 +90,15 @@ impl proto::admin_server::Admin for Admin {
             peer_address: self.me.peer.clone(),
             uptime_seconds: self.started.elapsed().as_secs(),
             process_id: u64::from(std::process::id()),
-            groups: self.groups.iter().map(|group| group.status()).collect(),
+            groups,
             members: members.into_values().collect(),
             ready,
             not_ready,
-            recovering: self.folder.recovering().is_some(),
+            recovering: loss.is_some(),
+            loss: loss.map(|loss| loss.report(&timeline)),
+            timeline: Some(timeline.report()),
+            admitted_starts,
+            damage: self.groups.store().damage().unwrap_or_default(),
             removed: self.folder.removed().into_iter().collect(),
             reaches: self.peers.reached(),
             feature_level: everlog_engine::cluster::FEATURE_LEVEL,
@@ -174,6 +183,19 @@ impl proto::admin_server::Admin for Admin {
         Ok(Response::new(proto::RecoverReply {}))
     }
 
+    async fn vouch(
+        &self,
+        request: Request<proto::VouchRequest>,
+    ) -> Result<Response<proto::VouchReply>, Status> {
+        if !self.folder.vouch(&request.get_ref().loss).map_err(|error| Status::internal(error.to_string()))? {
+            let why = format!("the state of node {} has changed; see `everlog cluster status`", self.me.id);
+            return Err(Status::failed_precondition(why));
+        }
+        let remote = Remote::of(request.extensions());
+        tracing::warn!(from = remote.place(), names = ?remote.names, "an operator has vouched for the data of this node");
+        Ok(Response::new(proto::VouchReply {}))
+    }
+
     async fn hashes(
         &self,
         _request: Request<proto::HashesRequest>,
@@ -224,6 +246,11 @@ impl Admin {
     }
 }
 
+/// The lines of the checks that fail.
+pub(super) fn failing(checks: &str) -> String {
+    checks.lines().filter(|line| line.starts_with("[-]")).collect::<Vec<_>>().join("\n")
+}
+
 /// The caller, for the audit log.
 fn operator<T>(request: &Request<T>) -> Option<Box<Attempt>> {
     let remote = Remote::of(request.extensions());
@@ -268,6 +295,6 @@ pub fn status_json(status: &proto::StatusReply) -> serde_json::Value {
         "api": status.api_address, "peer": status.peer_address, "pid": status.process_id,
         "uptime_seconds": status.uptime_seconds,
         "feature_level": status.feature_level, "disk_free_bytes": status.disk_free_bytes,
-        "disk_size_bytes": status.disk_size_bytes, "shards": shards,
+        "disk_size_bytes": status.disk_size_bytes, "damage": status.damage, "shards": shards,
     })
 }

@@ -20,7 +20,7 @@ const FILE_READ_EVERY: Duration = Duration::from_secs(5);
 const COMMAND_RUN_EVERY: Duration = Duration::from_secs(300);
 
 /// The folder's key, which is made if the folder is new.
-pub(super) async fn of_folder(config: &Config, folder: &Folder) -> Result<Option<Key>> {
+pub(crate) async fn of_folder(config: &Config, folder: &Folder) -> Result<Option<Key>> {
     let key = unlock(config).await?;
     let hash =
         key.and_then(|key| digest(&SHA256, &key.0).as_ref().first_chunk().copied()).map(u64::from_le_bytes);

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     base::fitness::{Cause, Fitness, Grade},
     consensus::{
-        folder::{self, Folder},
+        folder::{self, Folder, Timeline},
         peer::Peers,
     },
 };
@@ -27,6 +27,14 @@ pub(super) async fn watch(folder: &Folder, peers: &Peers, fitness: &Fitness) -> 
             );
             return folder.remember_members(BTreeMap::new(), [me].into());
         }
+        // A member that lost nothing belongs to the timeline of those that take it for one of theirs.
+        let admitting = statuses.values().filter(|status| peers.identity().is_admitted_by(status));
+        if let (Some(latest), (None, own)) =
+            (admitting.map(Timeline::of).max_by_key(|it| it.term), folder.standing())
+            && latest.term > own.term
+        {
+            folder.enter_timeline(latest, None)?;
+        }
         for (node, address) in peers.known().into_iter().filter(|_| folder.initialized()) {
             let times = silent.entry(node).or_default();
             *times = if statuses.contains_key(&node) { 0 } else { *times + 1 };
@@ -39,8 +47,9 @@ pub(super) async fn watch(folder: &Folder, peers: &Peers, fitness: &Fitness) -> 
             }
         }
         // It could win elections all the same, and no call would get to its shards.
-        let is_unreached =
-            !statuses.is_empty() && !statuses.values().any(|status| status.reaches.contains(&me));
+        let is_unreached = peers.identity().has_claimed()
+            && statuses.values().any(|status| !status.recovering)
+            && !statuses.values().any(|status| status.reaches.contains(&me));
         unreached = if is_unreached { unreached + 1 } else { 0 };
         let why = "no other node reaches this one; check `peer.advertise`, their `peers`, and the firewall";
         if unreached == TIMES_MIN {

@@ -74,6 +74,10 @@ impl DiskFile for EncryptedFile {
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
+
+    fn evict(&self, offset: u64, bytes: u64) {
+        self.file.evict(offset / PAGE_BYTES * STORED_BYTES, (bytes / PAGE_BYTES + 2) * STORED_BYTES);
+    }
 }
 
 #[cfg(test)]

@@ -359,6 +359,11 @@ fn in_folder<'a>(path: &'a str, folder: &str) -> Option<&'a str> {
 }
 
 impl Disk for SimDisk {
+    fn free_bytes(&self) -> u64 {
+        let state = self.lock_state();
+        state.bytes_max.map_or(u64::MAX, |bytes_max| bytes_max.saturating_sub(state.bytes()))
+    }
+
     fn describe(&self) -> String {
         "a simulated disk".to_owned()
     }

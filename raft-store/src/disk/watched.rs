@@ -156,6 +156,10 @@ impl DiskFile for WatchedFile {
         self.file.read_at(offset, buffer)
     }
 
+    fn evict(&self, offset: u64, bytes: u64) {
+        self.file.evict(offset, bytes);
+    }
+
     fn bytes(&self) -> io::Result<u64> {
         self.file.bytes()
     }

@@ -20,7 +20,6 @@ use super::{
     Frozen, KeyRange, Mark, Marks, OrderedTable, Overlay, Tables, Value,
     merge::lay_over,
     pin::Pins,
-    scrub::Scrubber,
     shelf::{NewFile, Shelf},
     sstable::{About, SsTable},
 };
@@ -246,11 +245,13 @@ impl Tables {
     /// The node can't go on without rows that it had; it must not answer from a guess. Whoever asked is
     /// stopped here, and the rest of the node hears of it as trouble.
     pub(super) fn lost(&self, error: Error) -> ! {
-        panic!("the tables can't be read: {}", self.found_lost(error));
+        self.shared.damage.escalate(&error);
+        // Not a bug, so past the panic hook: the node reports the reason once, as it stops.
+        std::panic::resume_unwind(Box::new(format!("the tables can't be read: {}", self.stop(error))));
     }
 
-    pub(super) fn found_lost(&self, error: Error) -> Arc<Error> {
-        tracing::error!(%error, "the tables can't be read");
+    /// Stops the store for good. The node reports the reason as it exits.
+    pub(crate) fn stop(&self, error: Error) -> Arc<Error> {
         let error = Arc::new(error);
         self.shared.checkpoints.lock().failed.get_or_insert_with(|| error.clone());
         self.shared.checkpoints.done.notify_all();
@@ -258,10 +259,26 @@ impl Tables {
         error
     }
 
-    pub(crate) fn condemn(&self, scrubber: &Scrubber, why: &str) -> Result<(), Error> {
-        scrubber.condemn(self.base())?;
-        self.found_lost(Error::RowsLost(why.to_owned()));
-        Ok(())
+    /// Records that the rows are wrong, as only other members can tell. The store stops, and does not open again.
+    pub fn condemn(&self, why: &str) {
+        let error = Error::RowsLost(why.to_owned());
+        self.shared.damage.found_fatal("", &error);
+        self.stop(error);
+    }
+
+    /// Guards a background thread: its panic stops the store.
+    pub(crate) fn working(&self, thread: &'static str) -> Working<'_> {
+        Working(&self.shared.checkpoints, thread)
+    }
+
+    /// Blocks a background thread. False as soon as the store is closing.
+    pub(crate) fn sleep_until(&self, deadline: Instant) -> bool {
+        let checkpoints = &self.shared.checkpoints;
+        while !checkpoints.is_closing() {
+            let Some(left) = deadline.checked_duration_since(Instant::now()) else { return true };
+            checkpoints.pause(left);
+        }
+        false
     }
 
     /// Whether the node can't go on with its tables.
@@ -293,7 +310,7 @@ pub(crate) struct Checkpointer {
 }
 
 /// Whoever waits for a checkpoint hears of it when a thread dies of a panic.
-pub(super) struct Working<'a>(pub(super) &'a Checkpoints, pub(super) &'static str);
+pub(crate) struct Working<'a>(&'a Checkpoints, &'static str);
 
 impl Drop for Working<'_> {
     fn drop(&mut self) {
@@ -366,7 +383,6 @@ impl Checkpointer {
                 }
                 Err(error) => {
                     checkpoints.metrics.failed.fetch_add(1, Ordering::Relaxed);
-                    tracing::error!(error = %error.error, is_final = error.is_final, "a checkpoint failed");
                     let why = Arc::new(error.error);
                     if error.is_final || progress.is_last {
                         progress.failed = Some(why);
@@ -376,7 +392,9 @@ impl Checkpointer {
                         checkpoints.shrunk.notify_waiters();
                         return;
                     }
-                    progress.trouble = Some(why);
+                    if progress.trouble.replace(why.clone()).is_none() {
+                        tracing::warn!(error = %why, "cannot write a checkpoint; retrying every second");
+                    }
                     let retry = checkpoints.wanted.wait_timeout(progress, RETRY_AFTER);
                     drop(retry.unwrap_or_else(PoisonError::into_inner));
                 }

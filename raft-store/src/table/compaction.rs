@@ -5,6 +5,10 @@
 //! tables a reader must ask, too. This has a thread of its own, which gives way to the others.
 //!
 //! Removed rows give their room back only when their tombstones meet them. That does not wait for further writes.
+//!
+//! Work begins only if its output should fit on the disk, and a merge is abandoned when it has used half of the free
+//! space: what is left belongs to the log and to checkpoints, without which nothing can be deleted. A table with a bad
+//! block stays as it is, and only newer ones are merged, until the store is [replaced](crate::damage).
 
 use std::{
     ops::Range,
@@ -14,8 +18,8 @@ use std::{
 };
 
 use super::{
-    KeyRange, Tables, Value,
-    checkpoint::{CheckpointOptions, Working},
+    KeyRange, Tables,
+    checkpoint::CheckpointOptions,
     merge::Merge,
     settle::Settler,
     shelf::Shelf,
@@ -24,10 +28,11 @@ use super::{
 use crate::Error;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How long it waits after a failure that may pass.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// A merge looks so often whether the store is closed.
-const LOOK_EVERY_ROWS: u64 = 4_096;
+/// Pause after work that did not fit on the disk. It doubles with each further failure.
+const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// After so many bytes of rows a merge checks the free space, and whether the store is closing.
+const CHECK_EVERY_BYTES: usize = 1 << 20;
 /// Tables below this size count as equally large.
 const TIER_BYTES: u64 = 1 << 20;
 /// How much the other threads come first.
@@ -67,26 +72,54 @@ impl Compactor {
         let _ = rustix::process::nice(NICENESS);
         let tables = self.tables.clone();
         let checkpoints = &tables.shared.checkpoints;
-        let _working = Working(checkpoints, "compaction");
+        let _working = tables.working("compaction");
+        let mut retry_after = RETRY_AFTER_MIN;
         while !checkpoints.is_closing() {
+            let damaged = self.damaged_tables();
             match self.step() {
-                Ok(Step::Done) => {}
+                Ok(Step::Done) => retry_after = RETRY_AFTER_MIN,
                 Ok(Step::Idle) => checkpoints.pause(LOOK_EVERY),
+                // The next step leaves that table alone.
+                Err(_) if self.damaged_tables() > damaged => {}
                 // Of rows that could not be moved, nobody knows which are there: only a start can tell.
                 Err(error) if error.is_full() && !self.is_settling => {
-                    tracing::warn!(%error, "compaction waits for room on the disk");
-                    checkpoints.pause(RETRY_AFTER);
+                    if retry_after == RETRY_AFTER_MIN {
+                        tracing::warn!(%error, "compaction waits for free disk space");
+                    }
+                    tables.sleep_until(Instant::now() + retry_after);
+                    retry_after = (2 * retry_after).min(RETRY_AFTER_MAX);
                 }
                 Err(error) => {
-                    tables.found_lost(error);
+                    if error.is_damage() {
+                        tables.shared.damage.escalate(&error);
+                    }
+                    tables.stop(error);
                     return;
                 }
             }
         }
     }
 
+    fn damaged_tables(&self) -> usize {
+        self.tables.sorted().iter().filter(|table| table.is_damaged()).count()
+    }
+
+    /// Runs the size-tiered merge that is due among the tables from `first` on, if it fits on the disk.
+    fn merge_due(&self, sorted: &[Arc<SsTable>], first: usize) -> Result<Step, Error> {
+        let bytes: Vec<u64> = sorted[first..].iter().map(|table| table.bytes()).collect();
+        let due = due(&bytes, self.options.tables_merged).map(|due| first + due.start..first + due.end);
+        let Some(due) = due.filter(|due| self.shelf.has_room_for(&sorted[due.clone()])) else {
+            return Ok(Step::Idle);
+        };
+        self.merge(&sorted[due.clone()], due.start == 0)?;
+        Ok(Step::Done)
+    }
+
     fn step(&mut self) -> Result<Step, Error> {
         let sorted = self.tables.sorted();
+        if let Some(damaged) = sorted.iter().rposition(|table| table.is_damaged()) {
+            return self.merge_due(&sorted, damaged + 1);
+        }
         let bytes: Vec<u64> = sorted.iter().map(|table| table.bytes()).collect();
         // Asking revokes idle pins, so it is asked only when they are in the way.
         let is_pinned = || self.tables.shared.checkpoints.pins.are_held();
@@ -95,13 +128,13 @@ impl Compactor {
         let has_base = self.tables.shared.is_base_used.load(Ordering::Acquire);
         let frees_base = may_reclaim && has_base && sorted.get(..1).is_some_and(is_wasteful);
         let is_too_much = frees_base || bytes.iter().sum::<u64>() > self.options.sorted_bytes_max;
-        if let Some(oldest) = sorted.first().filter(|_| (self.is_settling || is_too_much) && !is_pinned()) {
+        let fits = || sorted.get(..1).is_some_and(|oldest| self.shelf.has_room_for(oldest));
+        let should_settle = self.is_settling || (is_too_much && fits());
+        if let Some(oldest) = sorted.first().filter(|_| should_settle && !is_pinned()) {
             self.settle(oldest)?;
             return Ok(Step::Done);
         }
-        let due = due(&bytes, self.options.tables_merged).filter(|due| !self.is_settling || due.start > 0);
-        if let Some(due) = due {
-            self.merge(&sorted[due.clone()], due.start == 0)?;
+        if self.merge_due(&sorted, usize::from(self.is_settling))? == Step::Done {
             return Ok(Step::Done);
         }
         let intervals =
@@ -118,7 +151,6 @@ impl Compactor {
             self.merge(&sorted, true)?;
             return Ok(Step::Done);
         }
-        self.settler.scrubber.step(self.tables.base())?;
         Ok(Step::Idle)
     }
 
@@ -145,14 +177,21 @@ impl Compactor {
         let mut rows = Merge::new(None, old, &everything.into(), false)?;
         let file = self.shelf.new_file().map_err(Error::io("a new table"))?;
         let mut writer = file.writer();
-        for number in 1_u64.. {
-            let Some(row) = rows.next()? else { break };
-            let value = row.write.value.as_ref().map(Value::to_bytes);
+        let (reserve, mut unchecked) = (self.shelf.free_bytes() / 2, 0);
+        while let Some(row) = rows.next()? {
+            let value = row.value();
             if value.is_some() || !is_bottom {
                 writer.put(&row.key, value.as_deref(), row.write.is_new || is_bottom)?;
             }
-            if number.is_multiple_of(LOOK_EVERY_ROWS) && checkpoints.is_closing() {
-                return Ok(());
+            unchecked += row.key.len() + value.map_or(0, |value| value.len());
+            if unchecked >= CHECK_EVERY_BYTES {
+                unchecked = 0;
+                if checkpoints.is_closing() {
+                    return Ok(());
+                }
+                if self.shelf.free_bytes() < reserve {
+                    return Err(Error::io("a merged table")(std::io::ErrorKind::StorageFull.into()));
+                }
             }
         }
         let cleared = old.iter().filter(|_| !is_bottom).flat_map(|table| table.about().cleared.clone());

@@ -3,8 +3,11 @@
 //! A count and a hash of all rows of machines say what the table must hold. Both are sums over the rows, so a change
 //! costs a look at what it replaces. They stand in the table, under the number of the last checkpoint whose rows it
 //! has, and while rows are moved there [in a note](super::settle) too: so they hold behind a power cut at any moment. A
-//! table that has lost rows says so at its opening if it is small, and else when the scrubber has gone through it, a
-//! little at a time, behind every start.
+//! table that has lost rows says so at its opening if it is small, and else when the [scrub](crate::scrub) has gone
+//! through it.
+//!
+//! The sums follow from what the table holds before and after each write, never from what a writer says of its rows: a
+//! wrong hint would be the same on all members, and would make all of them look damaged at once.
 
 use std::{
     ops::AddAssign,
@@ -13,7 +16,7 @@ use std::{
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{KeyRange, OrderedTable, settle::Settled};
+use super::{KeyRange, OrderedTable, Row};
 use crate::{Error, codec, keys};
 
 /// A table with so many rows at most is gone through when it is opened.
@@ -21,7 +24,7 @@ const ROWS_AT_OPENING_MAX: u64 = 10_000;
 /// The same behind a checkpoint that was interrupted, perhaps by a power cut.
 const ROWS_AFTER_INTERRUPTION_MAX: u64 = 500_000;
 /// So many rows are read at once.
-const PIECE_ROWS: usize = 1024;
+const PIECE_ROWS: usize = 128;
 
 /// The rows of a table, or the difference that a change makes: all arithmetic wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +45,7 @@ impl Checksum {
     /// Of all rows in a range of the table.
     pub(crate) fn of_range(base: &dyn OrderedTable, from: &[u8], to: &[u8]) -> Result<Checksum, Error> {
         let (mut sum, mut from) = (Checksum::default(), from.to_vec());
-        while let Some(next) = read_piece(base, &from, to, &mut sum)? {
+        while let (Some(next), _) = read_piece(base, &from, to, &mut sum)? {
             from = next;
         }
         Ok(sum)
@@ -56,19 +59,20 @@ impl AddAssign for Checksum {
     }
 }
 
-/// Adds the next rows, and says where to go on.
+/// Adds the next rows, and returns where to go on and the bytes read.
 fn read_piece(
     base: &dyn OrderedTable,
     from: &[u8],
     to: &[u8],
     sum: &mut Checksum,
-) -> Result<Option<Vec<u8>>, Error> {
+) -> Result<(Option<Vec<u8>>, u64), Error> {
     let rows = base.range(from, to, PIECE_ROWS, false)?;
     for (key, value) in &rows {
         *sum += Checksum::row(key, xxh3_64(value));
     }
+    let bytes = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
     let last = rows.into_iter().nth(PIECE_ROWS - 1);
-    Ok(last.map(|(key, _)| [&key[..], &[0]].concat()))
+    Ok((last.map(|(key, _)| [&key[..], &[0]].concat()), bytes))
 }
 
 /// What the table must hold, and how much of it was looked at.
@@ -80,7 +84,6 @@ struct Expectation {
     /// Of the last checkpoint.
     number: u64,
     expected: Checksum,
-    is_lost: bool,
     /// None when all rows have been gone through.
     progress: Option<Progress>,
 }
@@ -96,12 +99,12 @@ impl Progress {
     }
 }
 
-/// What is stored: number, rows, hash, and whether rows are known to be lost.
-type Stored = (u64, u64, u64, bool);
+/// What is stored: number, rows, hash.
+type Stored = (u64, u64, u64);
 
 impl Expectation {
     fn write(&self, base: &dyn OrderedTable) -> Result<(), Error> {
-        let stored: Stored = (self.number, self.expected.rows, self.expected.hash, self.is_lost);
+        let stored: Stored = (self.number, self.expected.rows, self.expected.hash);
         let encoded = codec::encode(&stored).map_err(|error| Error::Tables(error.to_string()))?;
         base.write(&[(keys::CHECKSUM.to_vec(), Some(encoded.into()))])
     }
@@ -113,14 +116,9 @@ impl Scrubber {
         let stored = base.get(keys::CHECKSUM)?;
         let stored: Option<Stored> =
             stored.map(|stored| codec::decode(&stored).map_err(unreadable)).transpose()?;
-        let (number, rows, hash, is_lost) = stored.unwrap_or_default();
-        if is_lost {
-            return Err(Error::RowsLost(format!(
-                "it was found out earlier that the {rows} rows are not those that were written"
-            )));
-        }
+        let (number, rows, hash) = stored.unwrap_or_default();
         let (expected, progress) = (Checksum { rows, hash }, Some(Progress::new()));
-        Ok(Scrubber { state: Mutex::new(Expectation { number, expected, is_lost, progress }) })
+        Ok(Scrubber { state: Mutex::new(Expectation { number, expected, progress }) })
     }
 
     fn lock(&self) -> MutexGuard<'_, Expectation> {
@@ -134,14 +132,12 @@ impl Scrubber {
     }
 
     /// The difference that rows will make. To be called before they are written.
-    pub(super) fn difference(&self, base: &dyn OrderedTable, rows: &[Settled]) -> Result<Checksum, Error> {
-        let known = rows.iter().filter(|settled| !settled.is_new).map(|settled| &settled.row.0[..]);
-        let mut old = base.value_hashes(&known.collect::<Vec<_>>())?.into_iter();
+    pub(super) fn difference(&self, base: &dyn OrderedTable, rows: &[Row]) -> Result<Checksum, Error> {
+        let old = base.value_hashes(&rows.iter().map(|(key, _)| &key[..]).collect::<Vec<_>>())?;
         let mut state = self.lock();
         let mut all = Checksum::default();
-        for Settled { row: (key, value), is_new } in rows {
+        for ((key, value), old) in rows.iter().zip(old) {
             let new = value.as_ref().map(|value| Checksum::row(key, xxh3_64(value))).unwrap_or_default();
-            let old = if *is_new { None } else { old.next().flatten() };
             let difference = new.without(old.map(|hash| Checksum::row(key, hash)).unwrap_or_default());
             all += difference;
             if let Some(progress) = state.progress.as_mut().filter(|progress| *key < progress.from) {
@@ -185,35 +181,34 @@ impl Scrubber {
         }
         let rows_max = if was_interrupted { ROWS_AFTER_INTERRUPTION_MAX } else { ROWS_AT_OPENING_MAX };
         if self.last().1.rows <= rows_max {
-            while !self.step(base)? {}
+            self.verify_all(base)?;
         }
         Ok(())
     }
 
-    /// The rows are not those that they should be, and the next start must know it at once.
-    pub(crate) fn condemn(&self, base: &dyn OrderedTable) -> Result<(), Error> {
-        let mut state = self.lock();
-        state.is_lost = true;
-        state.write(base)?;
-        base.flush()
+    /// Compares all rows with the checksum now.
+    pub(crate) fn verify_all(&self, base: &dyn OrderedTable) -> Result<(), Error> {
+        self.begin_again();
+        while self.step(base)?.is_some() {}
+        Ok(())
     }
 
-    /// Goes through some more rows, and says whether those were the last. Nobody may write rows meanwhile.
-    pub(crate) fn step(&self, base: &dyn OrderedTable) -> Result<bool, Error> {
+    /// Goes through some more rows and returns their bytes, or `None` if all were compared before. Nobody may write
+    /// rows meanwhile.
+    pub(crate) fn step(&self, base: &dyn OrderedTable) -> Result<Option<u64>, Error> {
         let mut state = self.lock();
         let expected = state.expected;
-        let Some(progress) = &mut state.progress else { return Ok(true) };
-        if let Some(next) = read_piece(base, &progress.from, &keys::all_user().to, &mut progress.found)? {
+        let Some(progress) = &mut state.progress else { return Ok(None) };
+        let (next, bytes) = read_piece(base, &progress.from, &keys::all_user().to, &mut progress.found)?;
+        if let Some(next) = next {
             progress.from = next;
-            return Ok(false);
+            return Ok(Some(bytes));
         }
         let found = progress.found;
         state.progress = None;
         if found == expected {
-            return Ok(true);
+            return Ok(Some(bytes));
         }
-        drop(state);
-        self.condemn(base)?;
         Err(Error::RowsLost(if found.rows == expected.rows {
             format!("some of {} have changed", expected.rows)
         } else {

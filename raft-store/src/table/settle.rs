@@ -11,10 +11,10 @@
 //!               crc32c of the above u32
 //! ```
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
-    KeyRange, OrderedTable, Row, Value,
+    KeyRange, OrderedTable, Row,
     scrub::{Checksum, Scrubber},
     shelf::FOLDER,
     sstable::SsTable,
@@ -53,6 +53,8 @@ pub(crate) struct Settler {
     base: Arc<dyn OrderedTable>,
     pub(crate) scrubber: Scrubber,
     notes: Arc<dyn DiskFile>,
+    /// Held while the rows and their checksum differ, and by the scrub while it compares them.
+    writing: Mutex<()>,
 }
 
 impl Settler {
@@ -60,7 +62,32 @@ impl Settler {
         let notes = disk.open(PATH).map_err(Error::io(PATH))?;
         disk.sync_folder(FOLDER).map_err(Error::io(FOLDER))?;
         let scrubber = Scrubber::open(&*base)?;
-        Ok(Settler { base, scrubber, notes })
+        Ok(Settler { base, scrubber, notes, writing: Mutex::default() })
+    }
+
+    fn writing(&self) -> MutexGuard<'_, ()> {
+        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// One [step](Scrubber::step) of the scrub, between two writes.
+    pub(crate) fn verify(&self) -> Result<Option<u64>, Error> {
+        let _no_writes = self.writing();
+        self.scrubber.step(&*self.base)
+    }
+
+    /// Makes the checksum that of the rows as they are. An interrupted move of the oldest table is done again, since its
+    /// note counts on the old checksum and the old blocks.
+    pub(crate) fn accept(&self, oldest: Option<&SsTable>) -> Result<(), Error> {
+        let all = keys::all_user();
+        let checksum = Checksum::of_range(&*self.base, &all.from, &all.to)?;
+        self.scrubber.settle(&*self.base, self.scrubber.last().0, checksum)?;
+        self.base.flush()?;
+        let Some(oldest) = oldest else { return Ok(()) };
+        if self.note_of(oldest)?.is_some() {
+            self.notes.set_bytes(0).map_err(Error::io(PATH))?;
+            self.settle(oldest, || false)?;
+        }
+        Ok(())
     }
 
     /// After a start: the durable table holds again what was last noted of it. Says whether anything was noted of the
@@ -91,6 +118,7 @@ impl Settler {
             let to = (note.moved + 1..blocks).find(|to| between(table, note.moved, *to) >= STRETCH_BYTES);
             let to = to.unwrap_or(blocks);
             let rows = self.rows(table, note.moved, to)?;
+            let _writing = self.writing();
             note.checksum += self.scrubber.difference(&*self.base, &rows)?;
             note.moved = to;
             self.note(&note)?;
@@ -124,6 +152,7 @@ impl Settler {
         let note = Note { table: table.about().last, flushed: 0, moved: 0, checksum };
         self.note(&note)?;
         if !cleared.is_empty() {
+            let _writing = self.writing();
             self.scrubber.begin_again();
             self.clear(table)?;
             self.scrubber.expect(checksum);
@@ -145,19 +174,15 @@ impl Settler {
         self.base.flush()
     }
 
-    fn rows(&self, table: &SsTable, from: u64, to: u64) -> Result<Vec<Settled>, Error> {
+    fn rows(&self, table: &SsTable, from: u64, to: u64) -> Result<Vec<Row>, Error> {
         let mut rows = Vec::new();
         for block in from..to {
-            rows.extend(table.block(block as usize)?.into_iter().map(|row| Settled {
-                is_new: row.write.is_new && !table.about().clears(&row.key),
-                row: (keys::user(&row.key), row.write.value.as_ref().map(Value::to_bytes)),
-            }));
+            rows.extend(table.block(block as usize)?.iter().map(|row| (keys::user(&row.key), row.value())));
         }
         Ok(rows)
     }
 
-    fn write(&self, rows: Vec<Settled>) -> Result<(), Error> {
-        let rows: Vec<Row> = rows.into_iter().map(|settled| settled.row).collect();
+    fn write(&self, rows: Vec<Row>) -> Result<(), Error> {
         for piece in rows.chunks(PIECE_ROWS) {
             self.base.write(piece)?;
             std::thread::yield_now();
@@ -199,13 +224,6 @@ impl Settler {
     }
 }
 
-/// A row on its way into the durable table.
-pub(super) struct Settled {
-    pub(super) row: Row,
-    /// The durable table does not have it.
-    pub(super) is_new: bool,
-}
-
 /// The bytes of some blocks.
 fn between(table: &SsTable, from: u64, to: u64) -> u64 {
     table.block_offset(to as usize) - table.block_offset(from as usize)
@@ -214,10 +232,10 @@ fn between(table: &SsTable, from: u64, to: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{disk::sim::SimDisk, table::memory_table::MemoryTable, table::shelf::Shelf};
+    use crate::{disk::sim::SimDisk, table::memory_table::MemoryTable};
 
     fn settler(disk: &SimDisk) -> Settler {
-        Shelf::new(Arc::new(disk.clone()), None).expect("a folder");
+        disk.create_folder(FOLDER).expect("a directory");
         Settler::open(disk, Arc::new(MemoryTable::new(disk))).expect("it opens")
     }
 

@@ -16,16 +16,18 @@ use std::{
 use super::sstable::{About, SsTable, Writer};
 use crate::{
     Error, Key,
+    damage::DamageRecord,
     disk::{Disk, DiskFile, encrypted::EncryptedFile},
     planted::{self, Bug},
 };
 
-pub(super) const FOLDER: &str = "sorted";
+pub(crate) const FOLDER: &str = "sorted";
 const NEW: &str = "new-";
 
 pub(crate) struct Shelf {
     disk: Arc<dyn Disk>,
     key: Option<Key>,
+    damage: Arc<DamageRecord>,
     next_new: AtomicU64,
 }
 
@@ -62,9 +64,13 @@ impl Drop for NewFile {
 }
 
 impl Shelf {
-    pub(crate) fn new(disk: Arc<dyn Disk>, key: Option<Key>) -> Result<Shelf, Error> {
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        key: Option<Key>,
+        damage: Arc<DamageRecord>,
+    ) -> Result<Shelf, Error> {
         disk.create_folder(FOLDER).map_err(Error::io(FOLDER))?;
-        Ok(Shelf { disk, key, next_new: AtomicU64::new(1) })
+        Ok(Shelf { disk, key, damage, next_new: AtomicU64::new(1) })
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -88,6 +94,10 @@ impl Shelf {
         self.disk.free_bytes() / 2 > left * (sum(SsTable::bytes) / sum(SsTable::rows).max(1))
     }
 
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes()
+    }
+
     /// Whether a file lies here.
     pub(crate) fn has(&self, file: &NewFile) -> bool {
         Arc::ptr_eq(&self.disk, &file.disk)
@@ -103,7 +113,7 @@ impl Shelf {
         self.disk.rename(&file.name, &name).map_err(Error::io(name.clone()))?;
         file.is_kept.store(true, Ordering::Relaxed);
         self.disk.sync_folder(FOLDER).map_err(Error::io(FOLDER))?;
-        Ok(Arc::new(table.named(name)))
+        Ok(Arc::new(table.stored(name, self.damage.clone())))
     }
 
     /// Nobody needs a table any more; who still reads it may go on.
@@ -140,7 +150,7 @@ impl Shelf {
             if (table.about().first, table.about().last) != (first, last) {
                 return Err(Error::Tables(format!("{name}: it has the rows of other checkpoints")));
             }
-            tables.push(Arc::new(table));
+            tables.push(Arc::new(table.stored(name, self.damage.clone())));
             reached = last;
         }
         Ok(tables)
@@ -172,7 +182,8 @@ mod tests {
     #[test]
     fn what_is_left_over_goes_and_what_is_missing_is_missed() {
         let disk = SimDisk::new(1);
-        let shelf = Shelf::new(Arc::new(disk.clone()), None).expect("a folder");
+        let damage = Arc::new(DamageRecord::open(Arc::new(disk.clone())).expect("a directory"));
+        let shelf = Shelf::new(Arc::new(disk.clone()), None, damage).expect("a folder");
         std::mem::forget(shelf.new_file().expect("a file"));
         for (first, last) in [(1, 4), (5, 5), (6, 6), (5, 6), (7, 7)] {
             put(&shelf, first, last);

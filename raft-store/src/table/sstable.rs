@@ -15,7 +15,10 @@
 mod cache;
 mod filter;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use bincode::Options as _;
 use bytes::Bytes;
@@ -28,6 +31,7 @@ use filter::{Filter, Hashes};
 use super::{KeyRange, Mark, Marks, Value, Write, scan::Sought};
 use crate::{
     Error,
+    damage::DamageRecord,
     disk::{DiskFile, SYNC_EVERY_BYTES},
 };
 
@@ -48,8 +52,15 @@ pub(crate) struct Entry {
     pub(super) write: Write,
 }
 
+impl Entry {
+    /// `None` for a tombstone.
+    pub(crate) fn value(&self) -> Option<Bytes> {
+        self.write.value.as_ref().map(Value::to_bytes)
+    }
+}
+
 /// What a table says of itself.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct About {
     /// The first and the last of the checkpoints whose rows it has.
     pub(crate) first: u64,
@@ -126,6 +137,9 @@ pub(crate) struct SsTable {
     bytes: u64,
     index: Index,
     filters: Vec<(u32, Filter)>,
+    /// Where bad blocks are reported, once the table is part of a store.
+    damage: Option<Arc<DamageRecord>>,
+    is_damaged: AtomicBool,
 }
 
 impl SsTable {
@@ -171,6 +185,8 @@ impl SsTable {
             bytes,
             index,
             filters,
+            damage: None,
+            is_damaged: AtomicBool::new(false),
         })
     }
 
@@ -249,15 +265,46 @@ impl SsTable {
         cache::block(self.id, block, || self.read(block))
     }
 
-    /// The rows of a block as bytes.
+    /// The rows of a block as bytes. Every reader comes through here, so every bad block is reported.
     fn read(&self, block: usize) -> Result<Bytes, Error> {
         let (from, to) = (self.index.offsets[block], self.index.offsets[block + 1]);
         let mut stored = vec![0; (to - from) as usize];
-        let read = self.file.read_at(from, &mut stored).map_err(Error::io(self.name.clone()))?;
-        if read < stored.len() {
-            return Err(damaged(&self.name, "it is too short"));
+        let rows = match self.file.read_at(from, &mut stored) {
+            Err(error) => Err(Error::io(self.name.clone())(error)),
+            Ok(read) if read < stored.len() => Err(damaged(&self.name, "it is too short")),
+            Ok(_) => {
+                decompress(&stored).map(Bytes::from).ok_or_else(|| damaged(&self.name, "a block has changed"))
+            }
+        };
+        rows.inspect_err(|error| self.report(error))
+    }
+
+    fn report(&self, error: &Error) {
+        self.is_damaged.store(true, Ordering::Relaxed);
+        if let Some(damage) = &self.damage {
+            damage.found(&self.name, error);
         }
-        decompress(&stored).map(Bytes::from).ok_or_else(|| damaged(&self.name, "a block has changed"))
+    }
+
+    /// Whether a reader has met a bad block.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    /// Verifies about a megabyte from a block on, as it is on the device; the directory follows the last block. Returns
+    /// where to go on and the bytes read, or `None` at the end.
+    pub(crate) fn verify(&self, from: usize) -> Result<Option<(usize, u64)>, Error> {
+        let Some(&begin) = self.index.offsets.get(from) else { return Ok(None) };
+        if from == self.blocks() {
+            self.file.evict(begin, self.bytes - begin);
+            SsTable::open(self.name.clone(), self.file.clone()).inspect_err(|error| self.report(error))?;
+            return Ok(Some((from + 1, self.bytes - begin)));
+        }
+        let to = self.index.offsets.partition_point(|at| *at < begin + PIECE_BYTES as u64).min(self.blocks());
+        let bytes = self.index.offsets[to] - begin;
+        self.file.evict(begin, bytes);
+        (from..to).try_for_each(|block| self.read(block).map(drop))?;
+        Ok(Some((to, bytes)))
     }
 
     /// All rows of a block, in order.
@@ -426,8 +473,19 @@ impl Writer {
         self.write_piece()?;
         let (rows, index, filters) = (self.rows, self.index, self.filters);
         let (id, name, file) = (TableId::new(), self.name, self.file);
-        let mut table =
-            SsTable { id, name, file, about, rows, tombstones: self.tombstones, bytes: 0, index, filters };
+        let mut table = SsTable {
+            id,
+            name,
+            file,
+            about,
+            rows,
+            tombstones: self.tombstones,
+            bytes: 0,
+            index,
+            filters,
+            damage: None,
+            is_damaged: AtomicBool::new(false),
+        };
         table.write_directory()?;
         Ok(table)
     }
@@ -473,9 +531,9 @@ impl SsTable {
         self.file.sync_data().map_err(Error::io(self.name.clone()))
     }
 
-    /// It has another name now.
-    pub(crate) fn named(self, name: String) -> SsTable {
-        SsTable { name, ..self }
+    /// The same table as part of a store, under its final name.
+    pub(crate) fn stored(self, name: String, damage: Arc<DamageRecord>) -> SsTable {
+        SsTable { name, damage: Some(damage), ..self }
     }
 }
 

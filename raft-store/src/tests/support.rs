@@ -44,6 +44,7 @@ pub(crate) fn options() -> Options {
         unsafe_tables: true,
         may_lack_end: false,
         key: None,
+        scrub_period: Duration::from_secs(3600),
     }
 }
 

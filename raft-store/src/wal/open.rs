@@ -59,6 +59,9 @@ pub(crate) fn open(
     }
     let spares = Arc::new(Spares::new(spare, numbers.last().map_or(1, |last| last + 1)));
     let shared = Arc::new(Shared::new(disk.clone(), segments, spares.clone(), options));
+    if let Some((segment, end)) = &current {
+        *shared.durable_end() = (segment.number, *end);
+    }
     let standing = groups.iter().map(|(group, found)| (*group, found.standing.clone())).collect();
     let threads = [
         spare::start(spares, disk, options.segment_bytes),

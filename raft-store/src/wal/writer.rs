@@ -133,6 +133,7 @@ impl Writer {
         metrics.bytes.fetch_add(end - batch, Ordering::Relaxed);
         let number = segment.number;
         self.current = Some((segment, end));
+        *self.shared.durable_end() = (number, end);
         Ok((number, base))
     }
 

@@ -56,10 +56,15 @@ impl Cluster {
 
     /// Starts at once, with some keys of the configuration set, each as `key=value`.
     pub async fn start_with(settings: &[&str]) -> Result<Self> {
-        let members = addresses()?;
-        let mut cluster = Self::prepare(&members, |_| members.clone(), settings)?;
+        let mut cluster = Self::stopped(settings)?;
         cluster.launch().await?;
         Ok(cluster)
+    }
+
+    /// The same nodes, none of which is started.
+    pub fn stopped(settings: &[&str]) -> Result<Self> {
+        let members = addresses()?;
+        Self::prepare(&members, |_| members.clone(), settings)
     }
 
     /// Until every node leads something.

@@ -101,6 +101,14 @@ impl View {
     }
 }
 
+/// The number of a node. One that is given by number needs no list of members, which a recovering node may lack.
+pub(super) async fn number(address: &str, target: &Target) -> Result<NodeId> {
+    match target.node.parse() {
+        Ok(number) => Ok(number),
+        Err(_) => Ok(View::fetch(address).await?.find(&target.node)?.info.id),
+    }
+}
+
 pub(super) async fn list(address: &str, as_json: bool, again: bool) -> Result<()> {
     let mut shown = String::new();
     loop {

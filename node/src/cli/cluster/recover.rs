@@ -21,6 +21,10 @@ pub(super) struct Options {
     /// Also take a copy of a shard that is known to be out of date, since the shard has moved away.
     #[arg(long)]
     accept_stale: bool,
+    /// Accept damaged data as it is: unreadable blocks are dropped, and the log ends before its first bad record. Also
+    /// takes a quarantined store whose replacement is incomplete.
+    #[arg(long)]
+    accept_damaged: bool,
     /// Do it. Without this flag the command only says what it would do.
     #[arg(long)]
     confirm: bool,
@@ -63,8 +67,16 @@ pub(super) async fn run(options: Options) -> Result<()> {
     if let Some(why) = folder.recovering() {
         say!("- This node may lack much more: {why}.");
     }
+    if options.accept_damaged {
+        say!(
+            "- Unreadable data is dropped. Workflows that had rows there may be missing, outdated or incomplete."
+        );
+    }
     ensure!(options.confirm, "nothing was changed; keep a copy of the folder, and repeat with --confirm");
-    restore::recover(&config, &folder, &survivors, options.accept_stale).await?;
+    let accepted = restore::Accepted { stale: options.accept_stale, damaged: options.accept_damaged };
+    for damage in restore::recover(&config, &folder, &survivors, accepted).await? {
+        say!("Accepted: {damage}");
+    }
     say!(
         "Done. Start this node as before, and the others with empty folders and `--join {}`.",
         config.me().peer

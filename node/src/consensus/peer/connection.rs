@@ -107,6 +107,9 @@ pub(super) fn address<T>(request: &mut Request<T>, me: &Identity, node: u64) -> 
         me.cluster_id().ok_or_else(|| not_applied("this node does not belong to a cluster yet"))?;
     let cluster_id =
         cluster_id.parse().map_err(|_| Status::internal("the cluster id cannot be sent as metadata"))?;
+    if !me.has_claimed() {
+        return Err(not_applied("this node is recovering, and takes no part in the cluster yet"));
+    }
     let metadata = request.metadata_mut();
     metadata.insert(CLUSTER_ID, cluster_id);
     metadata.insert(TARGET, number(node));

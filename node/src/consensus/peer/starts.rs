@@ -13,6 +13,10 @@
 //! A process that hears that there is a later start, or is refused for long because of another one, is recovering
 //! as well: it has no vote and no leadership before all other nodes accept it. A node that was only restarted is
 //! accepted at once.
+//!
+//! A recovering process names its start only after it has *claimed* its id, which it does when it knows that it can
+//! recover. So one that runs on the wrong directory and waits leaves no trace, and the original directory is accepted
+//! when it comes back.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +30,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::not_applied;
-use crate::consensus::folder::Folder;
+use crate::consensus::folder::{Folder, LossKind};
 
 /// The metadata key with the start of the node that calls, or that refuses a call.
 const START: &str = "everlog-start";
@@ -85,6 +89,8 @@ pub(super) struct Starts {
     rival_since: Mutex<BTreeMap<u64, Instant>>,
     /// The folder was told that this node must recover.
     doubted: Notify,
+    /// The loss under which this process has claimed its id.
+    claimed: Mutex<Option<String>>,
 }
 
 #[derive(Default)]
@@ -110,11 +116,35 @@ impl Starts {
     pub(super) fn new(me: u64, folder: Arc<Folder>) -> Self {
         let nodes = folder.other_starts().into_iter();
         let nodes = nodes.map(|(node, start)| (node, Node { latest: Some(start), streams: 0 })).collect();
-        Self { me, folder, nodes: Mutex::new(nodes), rival_since: Mutex::default(), doubted: Notify::new() }
+        Self {
+            me,
+            folder,
+            nodes: Mutex::new(nodes),
+            rival_since: Mutex::default(),
+            doubted: Notify::new(),
+            claimed: Mutex::default(),
+        }
     }
 
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<u64, Node>> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn claim(&self) {
+        *self.claimed.lock().unwrap_or_else(PoisonError::into_inner) = self.folder.loss().map(|loss| loss.id);
+    }
+
+    pub(super) fn has_claimed(&self) -> bool {
+        let Some(loss) = self.folder.loss() else { return true };
+        *self.claimed.lock().unwrap_or_else(PoisonError::into_inner) == Some(loss.id)
+    }
+
+    pub(super) fn token(&self) -> String {
+        self.folder.start().token
+    }
+
+    pub(super) fn admitted(&self) -> Vec<String> {
+        self.nodes().values().filter_map(|node| Some(node.latest.as_ref()?.token.clone())).collect()
     }
 
     /// The number of the latest start of a node. It changes when another one takes its place.
@@ -133,6 +163,14 @@ impl Starts {
     /// Refuses a call that comes from another start of a node than the latest, or is meant for another one of
     /// this node.
     pub(super) fn check(&self, from: u64, metadata: &MetadataMap) -> Result<(), Status> {
+        if !self.has_claimed() {
+            // The caller may be recovering too, and wait until it is admitted everywhere.
+            start(metadata, START).map_or(Ok(()), |theirs| self.admit(from, &theirs))?;
+            return Err(not_applied(format!(
+                "node {} is recovering, and takes no part in the cluster yet",
+                self.me
+            )));
+        }
         let mine = self.folder.start();
         if let Some(meant) = start(metadata, TARGET_START).filter(|meant| meant.token != mine.token) {
             if meant.number >= mine.number {
@@ -184,7 +222,9 @@ impl Starts {
     fn refusal(&self, why: String, latest: Option<&Start>) -> Status {
         let mut status = not_applied("");
         let mut metadata = std::mem::take(status.metadata_mut());
-        put(&mut metadata, START, &self.folder.start());
+        if self.has_claimed() {
+            put(&mut metadata, START, &self.folder.start());
+        }
         if let Some(latest) = latest {
             put(&mut metadata, LATEST_START, latest);
         }
@@ -208,7 +248,9 @@ impl Starts {
             }
             Some(latest) => {
                 self.doubt("its data folder went back: the other nodes know a later start");
-                if let Err(error) = self.folder.start_after(&latest) {
+                if self.has_claimed()
+                    && let Err(error) = self.folder.start_after(&latest)
+                {
                     tracing::error!(%error, "the start of this node cannot be kept");
                 }
             }
@@ -224,7 +266,7 @@ impl Starts {
         if self.folder.recovering().is_some() {
             return;
         }
-        match self.folder.begin_recovery(why) {
+        match self.folder.begin_recovery(LossKind::Partial, why) {
             Ok(()) => self.doubted.notify_one(),
             Err(error) => tracing::error!(%error, why, "this node should recover, and cannot remember it"),
         }

@@ -22,7 +22,7 @@ use tonic::Status;
 use super::{Error, Groups};
 use crate::base::clock::Clock;
 use crate::base::config;
-use crate::consensus::folder::Folder;
+use crate::consensus::folder::{Folder, LossKind};
 use crate::consensus::peer::{self, Peers};
 
 /// Pause between two looks at the other nodes.
@@ -105,7 +105,7 @@ pub async fn check_memory(folder: &Folder, groups: &Groups, has_others: bool) ->
                      an older copy lacks what was acknowledged since"
                 )));
             }
-            folder.begin_recovery(&why)?;
+            folder.begin_recovery(LossKind::Total, &why)?;
             break;
         }
     }

@@ -57,7 +57,7 @@ pub async fn compare_rows(groups: Groups, peers: Peers, every: Duration, metrics
             since[at] = looked.since.unwrap_or(since[at]);
             if let Some((span, verdict)) = looked.difference {
                 differences.inc();
-                tell(&groups, group, span, verdict).await;
+                tell(group, span, verdict).await;
             }
         }
     }
@@ -118,8 +118,8 @@ fn look(group: &Group, ours: &[SpanHash], theirs: &[BTreeMap<u64, u64>]) -> Look
     looked
 }
 
-async fn tell(groups: &Groups, group: &Group, span: u64, verdict: Verdict) {
-    let group = group.id();
+async fn tell(member: &Group, span: u64, verdict: Verdict) {
+    let group = member.id();
     match verdict {
         Verdict::Same => {}
         Verdict::WrongElsewhere => {
@@ -133,12 +133,9 @@ async fn tell(groups: &Groups, group: &Group, span: u64, verdict: Verdict) {
             );
         }
         Verdict::WrongHere => {
-            let why = format!("most members have written other rows in group {group}, span {span}");
-            tracing::error!("{why}; this node ends, and is filled again by the others when it starts");
-            let store = groups.store.clone();
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.condemn(&why)).await {
-                tracing::error!(%error, "that was not written down");
-            }
+            member
+                .condemn(format!("most members have written other rows in group {group}, span {span}"))
+                .await;
         }
     }
 }

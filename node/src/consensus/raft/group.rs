@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use everlog_proto::cluster::GroupStatus;
+use everlog_proto::cluster::{Configuration, GroupStatus};
 use everlog_raft_store::{KeyRange, Machine, Member, Payload, StateMachine, Tables};
 use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
@@ -485,6 +485,10 @@ impl Group {
             learners: membership.learner_ids().collect(),
             error: metrics.running_state.as_ref().err().map(ToString::to_string).unwrap_or_default(),
             serving: leadership.is_me,
+            configurations: (membership.get_joint_config().iter())
+                .map(|voters| Configuration { voters: voters.iter().copied().collect() })
+                .collect(),
+            ..GroupStatus::default()
         }
     }
 
@@ -546,6 +550,13 @@ impl Group {
     /// index that came with entries.
     pub(super) fn rows_lock(&self) -> &tokio::sync::RwLock<AtomicU64> {
         &self.inner.rows_lock
+    }
+
+    /// Stops the store for good, since its rows are wrong. The node is refilled after its next start.
+    pub(super) async fn condemn(&self, why: String) {
+        let tables = self.inner.tables.clone();
+        // If that fails, the next start finds the same.
+        let _ = tokio::task::spawn_blocking(move || tables.condemn(&why)).await;
     }
 
     pub(super) fn me(&self) -> u64 {

@@ -6,7 +6,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tonic::{Status, Streaming};
 
-use super::recovery::Trust;
+use super::recovery::{OTHER_TIMELINE, Trust};
 use super::{Group, Groups, compare, observer, snapshot, wire};
 use crate::consensus::peer::Inbox;
 
@@ -63,6 +63,10 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
         Body::Transfer(_) if trust != Trust::Full => Err(RECOVERING.to_owned()),
         Body::Append(append) => {
             let request = wire::append_back(append).map_err(malformed)?;
+            if group.diverges_from(&request) {
+                group.condemn(OTHER_TIMELINE.to_owned()).await;
+                return Err(OTHER_TIMELINE.to_owned());
+            }
             group.renew_lease(&request.vote);
             observer::append(group, request).await.map(wire::append_reply)
         }
@@ -71,7 +75,7 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
             let pre_vote = vote.pre_vote;
             let request = wire::vote_request_back(vote).map_err(malformed)?;
             let may_elect = trust.may_elect(request.last_log_id.as_ref());
-            // A member without a vote says all the same what it knows: others may need it to recover.
+            // A member without a vote still reports its own, so that an outdated candidate gives up.
             let is_without_effect = pre_vote || !may_elect;
             let reply =
                 if is_without_effect { raft.pre_vote(request).await } else { raft.vote(request).await };

@@ -1,45 +1,59 @@
-//! A member that may have forgotten something finds out what, and only then has a say again.
+//! Recovery of a member that may have lost state: it finds out what it had promised before it votes again.
 //!
-//! Raft rests on members that remember: an entry that a majority acknowledged stays on a majority, and nobody
-//! votes twice. A member whose log lost its end, whose folder is an older copy or empty, breaks both, and in the
-//! next election what was acknowledged is gone. So such a member is *recovering*, which its folder remembers,
-//! and in each group goes through three states ([`Trust`]):
+//! Raft rests on members that remember: a committed entry stays on a quorum, and nobody votes twice. A member whose log
+//! lost its end, or whose directory is empty, damaged or an older copy, breaks both. Its directory records that
+//! [loss](crate::consensus::folder::Loss), and in each group it goes through three states ([`Trust`]):
 //!
-//! 1. `None`: it takes no entries and gives no votes. It asks all other voters for their vote and the id of
-//!    their last entry; each answers from after this start, when the member took part in nothing.
-//! 2. `Above`: it has made the greatest of these votes its own, so that it refuses what it may have promised to
-//!    refuse. It follows leaders, who fill it again, by entries or by a snapshot. It votes only for a candidate
-//!    whose log is not behind the greatest last entry that it heard of, and does not stand itself.
+//! 1. `None`: it takes no entries and gives no votes. It [surveys](super::survey) the other voters until the premise
+//!    below holds. Only then does it claim its node id, which fences off any earlier process of that id, and take their
+//!    votes and log positions from after that claim.
+//! 2. `Above`: it has made the greatest of these votes its own, so that it rejects what it may have promised to reject.
+//!    It follows leaders, who refill it with entries or a snapshot. It votes only for a candidate whose log is at least
+//!    as advanced as the most advanced one that it saw, and is no candidate itself.
 //! 3. `Full`: its own log has got there.
 //!
-//! *Nothing committed is lost*: an entry that was committed with an acknowledgement that this member forgot is
-//! on a majority, so at least one other voter has it, and every log that is not behind that voter's contains it.
-//! *Nobody is elected twice*: whoever this member voted for has kept that vote itself, and was asked. For this,
-//! and because a leader whom it followed may have been elected with its vote, a majority of answers is not
-//! enough: with five voters, the one that did not answer could be the candidate. So with one member down and
-//! another one recovering, a cluster of three waits for the first: what only that one knows may be acknowledged.
-//! Members that are all copies of one folder hear of nothing greater than what they have, and go on at once.
+//! # Premise
 //!
-//! The member may also have forgotten who the voters are. So it asks every node that any voter takes for one, unless
-//! that node has left for ever.
+//! *All other voters have answered, and in no shard are those that may have lost state a quorum.*
+//! [`Survey::check_premise`] checks it. While it does not hold the member waits and changes nothing, here or on other
+//! nodes: if the original directories come back, they go on as if nothing had happened.
+//!
+//! # Safety
+//!
+//! *Nothing committed is lost*: the entry was on a quorum, so by the premise a voter that lost nothing still has it, and
+//! every log that is at least as advanced as that voter's contains it. *Nobody is elected twice*: whoever this member
+//! voted for has kept that vote and was asked, or has lost it and is no candidate any more. For this a quorum of answers
+//! is not enough: with five voters, the one that did not answer could be the candidate.
+//!
+//! # Waivers
+//!
+//! A [`Waiver`] takes a member's data for complete without proof: an operator vouches for it, or the directories of all
+//! members are copies, so that no better data can be found. Writes may be lost then, so a waiver begins a new
+//! [`Timeline`], whose terms lie far above the old ones. A directory from another timeline is never merged into this one:
+//! it is quarantined, and its node is refilled.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use everlog_proto::cluster::StatusReply;
-use everlog_proto::cluster::raft_message::Body;
-use openraft::raft::VoteRequest;
+use everlog_proto::cluster::{self as proto, StatusReply};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
+use super::survey::{Obstacle, Survey};
 use super::{C, Error, Group, Groups, wire};
-use crate::consensus::folder::Folder;
-use crate::consensus::peer::{Lane, Peers, Source};
+use crate::base::clock::Clock;
+use crate::consensus::folder::{Folder, Loss, LossKind, Timeline, Waiver};
+use crate::consensus::peer::Peers;
 
-/// Pause between two looks at how far the groups are.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How long another member may take to say what it knows.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two surveys, and between two checks of how far the groups are.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// Nodes that start together miss each other for a moment. An obstacle is logged when it has lasted so many checks.
+const WARN_AFTER_CHECKS: u32 = 20;
+/// A new timeline begins so many terms after the greatest known one, and up to a hundred times as many by chance, so
+/// that two timelines from the same copies differ.
+const TIMELINE_GAP_TERMS: u64 = 1_000;
 
 /// What a member may do in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,17 +76,17 @@ impl Trust {
     }
 }
 
-/// What recovering needs.
+/// The parts of a node that recovery needs.
 pub struct Recovery {
-    pub me: u64,
-    /// The other voters by configuration and folder, for groups that have lost even that.
+    /// The other voters by configuration and data directory, for groups that have lost even that.
     pub remembered: Vec<u64>,
     pub folder: Arc<Folder>,
     pub groups: Groups,
     pub peers: Peers,
+    pub clock: Clock,
 }
 
-/// Lets this member recover whenever it must. Returns only when its folder fails.
+/// Lets this member recover whenever it must. Returns only when its data directory fails.
 pub async fn recover(task: Recovery) -> Error {
     let mut recovering = task.groups.recovering().subscribe();
     loop {
@@ -82,9 +96,9 @@ pub async fn recover(task: Recovery) -> Error {
             () = task.peers.identity().doubted() => {}
         }
         // It may have recovered from what it was told of meanwhile.
-        if task.folder.recovering().is_some() {
+        if let Some(loss) = task.folder.loss() {
             task.groups.distrust();
-            if let Err(error) = task.run().await {
+            if let Err(error) = task.run(&loss.why).await {
                 return error;
             }
         }
@@ -92,45 +106,36 @@ pub async fn recover(task: Recovery) -> Error {
 }
 
 impl Recovery {
-    async fn run(&self) -> Result<(), Error> {
-        let why = self.folder.recovering().unwrap_or_default();
-        let mut members: Vec<Recovering> = self.groups.iter().map(Recovering::new).collect();
+    async fn run(&self, why: &str) -> Result<(), Error> {
         let is_alone = self.peers.known().is_empty();
         if !is_alone {
             tracing::warn!(
                 why,
-                "this node may have lost what it had acknowledged. It has no vote until it has heard of all other \
-                 members, and they fill it again"
+                "this node may have lost acknowledged writes, and does not vote until it has recovered"
             );
         }
-        let (mut told, mut statuses) = (BTreeSet::new(), BTreeMap::new());
+        let (mut promised_under, mut last_obstacle, mut checks) = (None, None, 0);
         loop {
-            if members.iter().any(|member| member.group.trust() == Trust::None) {
-                statuses.extend(self.peers.statuses().await);
+            // An operator who vouches meanwhile changes whose answers are needed.
+            let waiver = self.folder.loss().and_then(|loss| loss.waiver);
+            let mut obstacle = None;
+            if promised_under != Some(waiver) {
+                obstacle = self.promise().await?.err();
+                promised_under = obstacle.is_none().then_some(waiver);
             }
-            for member in &mut members {
-                member.others = self.other_voters(member.group, &statuses);
-            }
-            futures::future::join_all(members.iter_mut().map(|member| member.go_on(&self.peers, &statuses)))
-                .await;
-            members.retain(|member| member.group.trust() != Trust::Full);
-            if members.is_empty() {
+            let left: Vec<u64> =
+                self.groups.iter().filter(|it| !self.has_caught_up(it)).map(Group::id).collect();
+            if left.is_empty() {
                 break;
             }
-            let silent: BTreeSet<u64> = members.iter().flat_map(Recovering::silent).collect();
-            let state = match silent.is_empty() {
-                true => format!("{} shards are being filled by the others", members.len()),
-                false => format!("it has to hear first what these nodes know: {silent:?}"),
-            };
-            if silent != told {
-                match silent.is_empty() {
-                    true => tracing::info!(state, "recovering"),
-                    false => tracing::warn!(state, "recovering"),
-                }
-                told = silent;
+            let state = self.describe(obstacle.as_ref(), &left);
+            checks = if obstacle == last_obstacle { checks + 1 } else { 0 };
+            if checks == WARN_AFTER_CHECKS && obstacle.is_some() {
+                tracing::warn!(state, "cannot recover yet");
             }
+            last_obstacle = obstacle;
             self.groups.recovering().send_replace(Some(format!("{why}; {state}")));
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_EVERY).await;
         }
         // What it was filled with must be there when the folder says that all is well.
         self.groups.sync_log().await?;
@@ -142,82 +147,149 @@ impl Recovery {
         Ok(())
     }
 
-    /// The other nodes that anybody takes for voters of the group. They become known as peers.
-    fn other_voters(&self, group: &Group, statuses: &BTreeMap<u64, StatusReply>) -> BTreeSet<u64> {
-        let views =
-            statuses.values().flat_map(|status| &status.groups).filter(|view| view.group == group.id());
-        let mut voters: BTreeSet<u64> =
-            views.flat_map(|view| view.voters.clone()).chain(group.voters()).collect();
-        if statuses.is_empty() || voters.is_empty() {
-            voters.extend(&self.remembered);
+    /// The state of the recovery, for operators.
+    fn describe(&self, obstacle: Option<&Obstacle>, left: &[u64]) -> String {
+        let has_data =
+            self.folder.loss().is_some_and(|loss| loss.kind != LossKind::Total && loss.waiver.is_none());
+        let me = self.peers.identity().node_id;
+        match obstacle {
+            Some(obstacle) if has_data => format!(
+                "{obstacle}. If this node's directory is complete and up to date, `everlog cluster vouch {me}` lets it go on"
+            ),
+            Some(obstacle) => obstacle.to_string(),
+            None => format!("the other nodes are refilling shards {left:?}"),
         }
-        let mut removed = self.folder.removed();
-        removed.extend(statuses.values().flat_map(|status| &status.removed));
-        voters.retain(|node| *node != self.me && !removed.contains(node));
-        let members = statuses.values().flat_map(|status| &status.members);
-        for member in members.filter(|member| voters.contains(&member.node_id)) {
-            // A node without an address stays silent, and the operator is told of that.
-            let _ = self.peers.learn(member.node_id, &member.peer_address, Source::Hearsay);
+    }
+
+    /// Takes all groups from `None` to `Above`, if the other members allow that.
+    async fn promise(&self) -> Result<Result<(), Obstacle>, Error> {
+        let survey = Survey::take(&self.folder, &self.peers, &self.remembered, self.groups.statuses()).await;
+        self.choose_timeline(&survey)?;
+        let (Some(loss), timeline) = self.folder.standing() else { return Ok(Ok(())) };
+        let premise = match loss.waiver {
+            None => survey.check_premise(),
+            Some(Waiver::AllCopies) => survey.check_complete(),
+            Some(Waiver::Operator) => Ok(()),
+        };
+        if premise.is_err() {
+            return Ok(premise);
         }
-        voters
-    }
-}
-
-/// This member in one group.
-struct Recovering<'a> {
-    group: &'a Group,
-    others: BTreeSet<u64>,
-    known: BTreeMap<u64, Known>,
-}
-
-/// What a voter knows: the greatest vote that it gave, and where its log ends.
-#[derive(Clone, Copy)]
-struct Known {
-    vote: VoteOf<C>,
-    last: Option<LogIdOf<C>>,
-}
-
-impl<'a> Recovering<'a> {
-    fn new(group: &'a Group) -> Self {
-        Recovering { group, others: BTreeSet::new(), known: BTreeMap::new() }
-    }
-
-    fn silent(&self) -> impl Iterator<Item = u64> {
-        let is_needed = self.group.trust() == Trust::None;
-        self.others.iter().copied().filter(move |node| is_needed && !self.known.contains_key(node))
-    }
-
-    /// Takes as many steps as are possible now. A group that has stopped takes none; the node then stops, too.
-    async fn go_on(&mut self, peers: &Peers, statuses: &BTreeMap<u64, StatusReply>) {
-        if self.group.trust() == Trust::None {
-            let answers = self
-                .silent()
-                .filter(|node| statuses.contains_key(node))
-                .map(|node| ask(self.group, peers, node));
-            let answers = futures::future::join_all(answers).await;
-            self.known.extend(answers.into_iter().flatten());
-            if self.silent().next().is_some() {
-                return;
+        if !timeline.covers(&loss) {
+            let theirs =
+                survey.answers().values().filter(|it| it.loss.as_ref().is_none_or(|loss| loss.accepted));
+            let theirs = theirs.map(Timeline::of).max_by_key(|it| it.term).unwrap_or_default();
+            if theirs.term != timeline.term && loss.kind != LossKind::Total {
+                self.folder.forget_other_starts()?;
+                self.groups.get(0)?.condemn(OTHER_TIMELINE.to_owned()).await;
+                return Err(Error::Refused(OTHER_TIMELINE.to_owned()));
             }
-            let Some(own) = self.own().await else { return };
-            let all = || self.known.values().chain([&own]);
-            let floor = all().map(|known| known.last).max().flatten();
-            let greatest = all().map(|known| known.vote).max_by_key(wire::vote_order).unwrap_or(own.vote);
-            if self.group.promise(greatest, floor).await.is_none() {
-                return;
-            }
-            self.group.set_trust(Trust::Above(floor));
+            self.folder.enter_timeline(theirs, None)?;
         }
-        if let Trust::Above(floor) = self.group.trust()
-            && self.own().await.is_some_and(|own| own.last >= floor)
+
+        let identity = self.peers.identity();
+        identity.claim();
+        // A node that waits with a damaged store has no votes to report, and fences nobody.
+        let is_needed = |it: &&StatusReply| loss.waiver != Some(Waiver::Operator) || !it.groups.is_empty();
+        let voters = survey.all_other_voters();
+        let answers = survey.answers().values().filter(|it| voters.contains(&it.node_id)).filter(is_needed);
+        let unfenced: BTreeSet<u64> =
+            answers.filter(|it| !identity.is_admitted_by(it)).map(|it| it.node_id).collect();
+        if !unfenced.is_empty() {
+            return Ok(Err(Obstacle::Silent(unfenced)));
+        }
+
+        let first_vote = wire::vote_of(self.folder.standing().1.term, 0, false);
+        let promises = self.groups.iter().filter(|group| group.trust() != Trust::Full).map(|group| async {
+            let views = || survey.views(group.id());
+            let votes = views().filter_map(|(_, view)| wire::vote_back(view.vote).ok());
+            let greatest = votes.chain([first_vote]).max_by_key(wire::vote_order).unwrap_or(first_vote);
+            // The log of a node that does not vote may be out of reach for those that do.
+            let voters = survey.latest(group.id()).map(|view| &view.voters[..]).unwrap_or_default();
+            let counted = views().filter(|(node, _)| voters.contains(node) || *node == identity.node_id);
+            let floor = counted.filter_map(|(_, view)| view.last_log_id).map(wire::log_id_back).max();
+            let own = self.groups.store().hard_state(group.id()).1;
+            // A group that has stopped stays as it is; the node stops, too.
+            if group.promise(greatest, floor.max(own)).await.is_some() {
+                group.set_trust(Trust::Above(floor));
+            }
+        });
+        futures::future::join_all(promises).await;
+        Ok(Ok(()))
+    }
+
+    /// Enters a timeline that was begun with this loss in view, or begins one if a waiver allows that.
+    fn choose_timeline(&self, survey: &Survey) -> Result<(), Error> {
+        let (Some(loss), own) = self.folder.standing() else { return Ok(()) };
+        if own.covers(&loss) {
+            return Ok(());
+        }
+        let mut theirs = survey.answers().values().map(Timeline::of);
+        let me = self.peers.identity().node_id;
+        let timeline = match theirs.find(|it| it.covers(&loss)) {
+            Some(timeline) => timeline,
+            None if loss.waiver == Some(Waiver::Operator) => self.new_timeline(survey, &loss, false),
+            None if survey.others().is_empty() && loss.kind != LossKind::Total => {
+                self.new_timeline(survey, &loss, true)
+            }
+            // The lowest id decides, so that there is one timeline.
+            None if loss.kind == LossKind::Copied
+                && survey.are_all_copies()
+                && survey.others().first() > Some(&me) =>
+            {
+                self.new_timeline(survey, &loss, true)
+            }
+            None => return Ok(()),
+        };
+        if timeline.is_of_copies {
+            tracing::warn!(
+                why = loss.why,
+                "no node has an original data directory. The cluster goes on from the data that it has: writes that \
+                 were acknowledged later are lost"
+            );
+        }
+        let waiver = timeline.is_of_copies.then_some(Waiver::AllCopies);
+        Ok(self.folder.enter_timeline(timeline, waiver)?)
+    }
+
+    fn new_timeline(&self, survey: &Survey, own: &Loss, is_of_copies: bool) -> Timeline {
+        let views = self.groups.iter().flat_map(|group| survey.views(group.id()));
+        let terms =
+            views.flat_map(|(_, view)| [view.vote.map(|it| it.term), view.last_log_id.map(|it| it.term)]);
+        let greatest = terms.flatten().max().unwrap_or_default();
+        let losses = survey.answers().values().filter_map(|it| Some(it.loss.as_ref()?.id.clone()));
+        Timeline {
+            term: greatest + TIMELINE_GAP_TERMS + self.clock.seed() % (100 * TIMELINE_GAP_TERMS),
+            losses: losses.chain([own.id.clone()]).collect(),
+            is_of_copies,
+        }
+    }
+
+    /// Takes a group from `Above` to `Full` when its log has reached the floor.
+    fn has_caught_up(&self, group: &Group) -> bool {
+        if let Trust::Above(floor) = group.trust()
+            && self.groups.store().hard_state(group.id()).1 >= floor
         {
-            self.group.set_trust(Trust::Full);
+            group.set_trust(Trust::Full);
         }
+        group.trust() == Trust::Full
     }
+}
 
-    async fn own(&self) -> Option<Known> {
-        let reply = self.group.raft().pre_vote(question()).await.ok()?;
-        Some(Known { vote: reply.vote, last: reply.last_log_id })
+/// The reason to quarantine a directory that may have writes which the cluster has gone on without.
+pub(super) const OTHER_TIMELINE: &str =
+    "the other nodes went on from copies of their data directories, and this directory was not among them";
+
+impl Groups {
+    /// The status of each group, with what a member that recovers needs to know of it.
+    pub fn statuses(&self) -> Vec<proto::GroupStatus> {
+        let status = |group: &Group| {
+            // In this order: a log that is read after the trust is at least as advanced as it was then.
+            let intact = group.trust() == Trust::Full;
+            let (vote, last) = self.store().hard_state(group.id());
+            let (vote, last_log_id) = (vote.as_ref().map(wire::vote), last.as_ref().map(wire::log_id));
+            proto::GroupStatus { intact, vote, last_log_id, ..group.status() }
+        };
+        self.iter().map(status).collect()
     }
 }
 
@@ -229,18 +301,16 @@ impl Group {
         request.leadership_transfer = true;
         self.raft().vote(request).await.ok().map(drop)
     }
-}
 
-fn question() -> VoteRequest<C> {
-    VoteRequest::new(wire::vote_of(0, 0, false), None)
-}
-
-/// Asks another voter. The question is one for a vote that nobody could want, and changes nothing there.
-async fn ask(group: &Group, peers: &Peers, node: u64) -> Option<(u64, Known)> {
-    let question = wire::vote_request(question(), true);
-    let answer =
-        peers.link(node).ok()?.request(Lane::Control, group.id(), question, ANSWER_TIMEOUT).await.ok()?;
-    let Body::VoteReply(reply) = answer else { return None };
-    let reply = wire::vote_reply_back(reply).ok()?;
-    Some((node, Known { vote: reply.vote, last: reply.last_log_id }))
+    /// Whether a current leader has a later entry at an index that this member has applied. Within one timeline every
+    /// such leader has all committed entries. The library would take the entries for the same.
+    pub(super) fn diverges_from(&self, request: &AppendEntriesRequest<C>) -> bool {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let Some(applied) = metrics.last_applied.filter(|_| request.vote >= metrics.vote) else {
+            return false;
+        };
+        let mut sent = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
+        sent.any(|id| id.index <= applied.index && id.leader_id > applied.leader_id)
+    }
 }

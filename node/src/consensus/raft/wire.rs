@@ -66,11 +66,11 @@ pub(super) fn vote_back(vote: Option<proto::Vote>) -> Result<VoteOf<C>, Error> {
     Ok(vote_of(vote.term, vote.node, vote.committed))
 }
 
-fn log_id(log_id: &LogIdOf<C>) -> proto::LogId {
+pub(super) fn log_id(log_id: &LogIdOf<C>) -> proto::LogId {
     proto::LogId { term: log_id.leader_id.term, node: log_id.leader_id.node_id, index: log_id.index }
 }
 
-fn log_id_back(log_id: proto::LogId) -> LogIdOf<C> {
+pub(super) fn log_id_back(log_id: proto::LogId) -> LogIdOf<C> {
     LogId::new(leader_id(log_id.term, log_id.node), log_id.index)
 }
 

@@ -2,11 +2,11 @@
 //!
 //! It has a new id, so it never takes a member of the old cluster for one of its own.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use everlog_engine::cluster::{self, FEATURE_LEVEL};
-use everlog_raft_store::{Batch, Machine as _, Payload, Store, Value};
+use everlog_raft_store::{Batch, Machine as _, Options, Payload, Store, Value};
 use tokio::runtime::Handle;
 
 use super::{
@@ -35,7 +35,7 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<S
     }
     let folder = Folder::open(data, config.node_id, config.raft.shards)?;
     ensure!(folder.shards() == config.raft.shards, "the data folder {} is not empty", data.display());
-    let mut opened = runtime.block_on(Opened::new(config, &folder))?;
+    let mut opened = runtime.block_on(Opened::new(config, &folder, folder.path(), false))?;
     folder.begin_refounding()?;
     let mut import = |write: &dyn Fn(&mut Batch)| runtime.block_on(opened.groups[0].import(write));
     for name in target.chain(name)? {
@@ -55,23 +55,44 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<S
     Ok(summaries)
 }
 
+/// The data that an operator accepts for want of better.
+#[derive(Clone, Copy, Debug)]
+pub struct Accepted {
+    /// Copies of shards that have moved away since.
+    pub stale: bool,
+    pub damaged: bool,
+}
+
 /// Goes on in `folder` with the latest state of each shard that it or one of the `others` has. Those are used up.
-pub async fn recover(config: &Config, folder: &Folder, others: &[Folder], may_be_stale: bool) -> Result<()> {
-    let (mut mine, mut theirs) = (Opened::new(config, folder).await?, Vec::new());
-    for other in others {
-        let encryption = if other.is_encrypted() { config.encryption.clone() } else { Encryption::default() };
-        theirs.push(Opened::new(&Config { encryption, ..config.clone() }, other).await?);
+/// Returns a sentence for each piece of damage that was accepted.
+pub async fn recover(
+    config: &Config,
+    folder: &Folder,
+    others: &[Folder],
+    accepted: Accepted,
+) -> Result<Vec<String>> {
+    let (mut theirs, mut damage) = (Vec::new(), Vec::new());
+    for source in [folder].into_iter().chain(others) {
+        source.finish_quarantine()?;
+        let is_sealed = source.is_encrypted() || std::ptr::eq(source, folder);
+        let encryption = if is_sealed { config.encryption.clone() } else { Encryption::default() };
+        let config = Config { encryption, ..config.clone() };
+        let quarantine = source.last_resort().filter(|_| accepted.damaged);
+        for path in [source.path()].into_iter().chain(quarantine.as_deref()) {
+            theirs.push(Opened::or_salvaged(&config, source, path, accepted.damaged, &mut damage).await?);
+        }
     }
+    let mut mine = theirs.remove(0);
     let is_lacking = |shard: &usize| {
         let copies = || theirs.iter().chain([&mine]).map(|it| &it.groups[*shard]);
         let latest = copies().filter_map(|it| it.last_entry()).max();
-        latest.is_none() || (!may_be_stale && copies().any(|it| it.committed() > latest))
+        latest.is_none() || (!accepted.stale && copies().any(|it| it.committed() > latest))
     };
     let lacking: Vec<usize> = (0..mine.groups.len()).filter(is_lacking).collect();
     ensure!(
         lacking.is_empty(),
-        "nothing was changed: shards {lacking:?} are on other nodes. Add their folders with --with, or restore a \
-         backup. --accept-stale takes copies from before they moved, if there are any"
+        "shards {lacking:?} are on other nodes. Add their directories with --with, or restore a backup. --accept-stale \
+         takes copies from before they moved, and --accept-damaged quarantined ones, if there are any"
     );
     others.iter().chain([folder]).try_for_each(Folder::begin_refounding)?;
     for (shard, group) in mine.groups.iter_mut().enumerate() {
@@ -82,7 +103,8 @@ pub async fn recover(config: &Config, folder: &Folder, others: &[Folder], may_be
             group.copy_from(latest).await?;
         }
     }
-    mine.refound(config, folder).await
+    mine.refound(config, folder).await?;
+    Ok(damage)
 }
 
 /// A store on which no node runs.
@@ -93,9 +115,44 @@ struct Opened {
 }
 
 impl Opened {
-    async fn new(config: &Config, folder: &Folder) -> Result<Opened> {
+    /// Opens a store that must be undamaged, unless its damage is accepted.
+    async fn or_salvaged(
+        config: &Config,
+        folder: &Folder,
+        path: &Path,
+        is_accepted: bool,
+        accepted: &mut Vec<String>,
+    ) -> Result<Opened> {
+        let why = match Opened::new(config, folder, path, folder.loss().is_some()).await {
+            Err(error) if host::repair::is_damage(&error) => format!("{error:#}"),
+            Err(error) => return Err(error),
+            // Bad blocks that nobody has met yet would go on into the new cluster.
+            Ok(opened) => match opened.store.verify() {
+                Ok(()) => return Ok(opened),
+                Err(error) => error.to_string(),
+            },
+        };
+        if !is_accepted {
+            bail!(
+                "the data in {} is damaged: {why}. Use another node's directory, or --accept-damaged",
+                path.display()
+            );
+        }
+        // Its rows may differ from those of the other replicas from now on.
+        folder.begin_refounding()?;
+        let options =
+            Options { key: host::data_key::of_folder(config, folder).await?, ..config.store.options() };
+        let directory = path.to_owned();
+        let salvaged = tokio::task::spawn_blocking(move || Store::salvage(&directory, options)).await?;
+        let salvaged =
+            salvaged.with_context(|| format!("cannot salvage {}; restore a backup", path.display()))?;
+        accepted.extend(salvaged.into_iter().map(|damage| format!("{}: {damage}", path.display())));
+        Opened::new(config, folder, path, true).await
+    }
+
+    async fn new(config: &Config, folder: &Folder, path: &Path, may_lack_end: bool) -> Result<Opened> {
         let config = Config { data_dir: folder.path().to_owned(), ..config.clone() };
-        let store = Arc::new(host::open_store(&config, folder, folder.recovering().is_some()).await?);
+        let store = Arc::new(host::open_store(&config, folder, path, may_lack_end).await?);
         let machine = Arc::new(StateMachine::new(folder.shards() as u16, None));
         let groups = (0..folder.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));
         Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine })

@@ -19,6 +19,7 @@ mod metrics;
 mod partition;
 mod pause;
 mod placement;
+mod repair;
 mod restart;
 mod retention;
 mod rounds;

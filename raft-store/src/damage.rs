@@ -1,0 +1,184 @@
+//! The durable record of damage that was found while the store was open.
+//!
+//! Every reader that meets bad bytes reports them here: foreground reads, compaction, snapshots, backups and the
+//! [scrub](crate::scrub). The record is a small file beside the SSTables, so the next start knows without meeting the
+//! same bytes again.
+//!
+//! Damage is *latent* if only background work has met it. Checksums keep bad bytes from ever being served, so the store
+//! goes on until it can be replaced. Damage is *fatal* if a foreground read needed those bytes, or if the rows are
+//! readable and wrong: the store stops, and does not open again.
+//!
+//! A start verifies the file that the record names and forgets the record if the file is whole, since the read error
+//! may have been transient, or an operator may have put the file back.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use crate::{
+    Error,
+    disk::Disk,
+    table::{OrderedTable, Row, shelf::FOLDER},
+};
+
+const NAME: &str = "damage";
+const PATH: &str = "sorted/damage";
+const NEW_PATH: &str = "sorted/new-damage";
+/// The name of sled's directory in a record.
+pub(crate) const SLED: &str = "tables";
+
+/// One piece of damage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Damage {
+    /// The damaged file. Empty if no checksum shows the damage: only other members can tell that the rows are wrong.
+    pub(crate) file: String,
+    pub(crate) is_fatal: bool,
+    pub(crate) why: String,
+}
+
+impl Damage {
+    /// Three lines of text, for operators to read.
+    fn encode(&self) -> String {
+        let severity = if self.is_fatal { "fatal" } else { "latent" };
+        format!("{severity}\n{}\n{}\n", self.file, self.why)
+    }
+
+    /// A record that is itself unreadable is fatal damage to no known file.
+    fn decode(text: &str) -> Damage {
+        let mut lines = text.splitn(3, '\n');
+        let mut line = || lines.next().unwrap_or_default().trim_end().to_owned();
+        Damage { is_fatal: line() != "latent", file: line(), why: line() }
+    }
+}
+
+/// The worst damage that is known, in memory and on disk.
+pub(crate) struct DamageRecord {
+    disk: Arc<dyn Disk>,
+    known: Mutex<Option<Damage>>,
+    /// The file of the latest report.
+    latest: Mutex<Option<String>>,
+}
+
+impl DamageRecord {
+    pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<DamageRecord, Error> {
+        disk.create_folder(FOLDER).map_err(Error::io(FOLDER))?;
+        let read = || {
+            if !disk.list(FOLDER)?.iter().any(|name| name == NAME) {
+                return Ok(None);
+            }
+            let file = disk.open(PATH)?;
+            let mut text = vec![0; file.bytes()? as usize];
+            file.read_at(0, &mut text)?;
+            Ok(Some(Damage::decode(&String::from_utf8_lossy(&text))))
+        };
+        let known = Mutex::new(read().map_err(Error::io(PATH))?);
+        Ok(DamageRecord { disk, known, latest: Mutex::default() })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Damage>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn known(&self) -> Option<Damage> {
+        self.lock().clone()
+    }
+
+    /// Records latent damage, unless other damage is known already.
+    pub(crate) fn found(&self, file: &str, error: &Error) {
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(file.to_owned());
+        self.record(Damage { file: file.to_owned(), is_fatal: false, why: error.to_string() });
+    }
+
+    /// Records that the store cannot do without the bytes that a reader has just reported.
+    pub(crate) fn escalate(&self, error: &Error) {
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(file) = latest {
+            self.found_fatal(&file, error);
+        }
+    }
+
+    /// Records that the store cannot go on.
+    pub(crate) fn found_fatal(&self, file: &str, error: &Error) {
+        self.record(Damage { file: file.to_owned(), is_fatal: true, why: error.to_string() });
+    }
+
+    fn record(&self, damage: Damage) {
+        let mut known = self.lock();
+        if known.as_ref().is_some_and(|known| known.is_fatal >= damage.is_fatal) {
+            return;
+        }
+        if known.is_none() {
+            tracing::error!(why = damage.why, "stored data is damaged");
+        }
+        let write = || {
+            let file = self.disk.open(NEW_PATH)?;
+            file.set_bytes(0)?;
+            file.write_at(0, damage.encode().as_bytes())?;
+            file.sync_data()?;
+            self.disk.rename(NEW_PATH, PATH)?;
+            self.disk.sync_folder(FOLDER)
+        };
+        if let Err(error) = write() {
+            tracing::warn!(%error, "cannot record the damage; the next start has to find it again");
+        }
+        *known = Some(damage);
+    }
+
+    /// Forgets the damage, which is gone or was accepted.
+    pub(crate) fn clear(&self) -> Result<(), Error> {
+        let mut known = self.lock();
+        if known.is_some() {
+            let removed = match self.disk.remove(PATH) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+                removed => removed.and_then(|()| self.disk.sync_folder(FOLDER)),
+            };
+            removed.map_err(Error::io(PATH))?;
+            *known = None;
+        }
+        Ok(())
+    }
+}
+
+/// An ordered table that records the damage that its readers meet.
+pub(crate) struct RecordingTable {
+    pub(crate) table: Arc<dyn OrderedTable>,
+    pub(crate) damage: Arc<DamageRecord>,
+}
+
+impl RecordingTable {
+    fn checked<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
+        outcome.inspect_err(|error| {
+            if error.is_damage() {
+                self.damage.found(SLED, error);
+            }
+        })
+    }
+}
+
+impl OrderedTable for RecordingTable {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.checked(self.table.get(key))
+    }
+
+    fn range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        most: usize,
+        backward: bool,
+    ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
+        self.checked(self.table.range(from, to, most, backward))
+    }
+
+    fn write(&self, rows: &[Row]) -> Result<(), Error> {
+        self.checked(self.table.write(rows))
+    }
+
+    fn flush(&self) -> Result<(), Error> {
+        self.checked(self.table.flush())
+    }
+
+    fn value_hashes(&self, keys: &[&[u8]]) -> Result<Vec<Option<u64>>, Error> {
+        self.checked(self.table.value_hashes(keys))
+    }
+}

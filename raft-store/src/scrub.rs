@@ -1,0 +1,136 @@
+//! The background scrub: reads every stored byte and verifies its checksum, so that bit rot is found while other
+//! members still have good copies.
+//!
+//! A pass covers the log, the SSTables and the rows in sled. One begins after each start, and then every half
+//! [period](crate::Options::scrub_period). It reads [`BYTES_PER_SECOND_MIN`], or as much more as it takes to end within
+//! that half. So no byte goes unread for a whole period. Findings go to the [damage record](crate::damage).
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread::JoinHandle,
+    time::{Duration, Instant, SystemTime},
+};
+
+use crate::{
+    damage::{DamageRecord, SLED},
+    table::{Tables, settle::Settler},
+    wal::{Wal, segment},
+};
+
+const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
+/// A start has other work to do first.
+const FIRST_PASS_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct ScrubMetrics {
+    pub(crate) bytes: AtomicU64,
+    pub(crate) passes: AtomicU64,
+    /// Unix time in seconds at which the last pass ended.
+    pub(crate) ended: AtomicU64,
+}
+
+pub(crate) struct Scrub {
+    pub(crate) wal: Wal,
+    pub(crate) tables: Tables,
+    pub(crate) settler: Arc<Settler>,
+    pub(crate) damage: Arc<DamageRecord>,
+    pub(crate) metrics: Arc<ScrubMetrics>,
+    pub(crate) period: Duration,
+    /// The size of sled's directory when the store was opened.
+    pub(crate) sled_bytes: u64,
+}
+
+/// The store is closing.
+struct Closed;
+
+impl Scrub {
+    pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
+        std::thread::Builder::new().name("scrub".to_owned()).spawn(move || drop(self.run()))
+    }
+
+    fn run(mut self) -> Result<(), Closed> {
+        let tables = self.tables.clone();
+        let _working = tables.working("scrub");
+        let mut next = Instant::now() + FIRST_PASS_AFTER.min(self.period / 2);
+        loop {
+            self.sleep_until(next)?;
+            next = Instant::now() + self.period / 2;
+            self.pass()?;
+            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            self.metrics.ended.store(now.as_secs(), Ordering::Relaxed);
+            self.metrics.passes.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn pass(&mut self) -> Result<(), Closed> {
+        let names: Vec<String> = self.tables.sorted().iter().map(|table| table.name().to_owned()).collect();
+        let sorted_bytes: u64 = self.tables.sorted().iter().map(|table| table.bytes()).sum();
+        let stored = self.wal.extent().bytes + sorted_bytes + self.sled_bytes;
+        let rate = (stored as f64 / (self.period / 2).as_secs_f64()).max(BYTES_PER_SECOND_MIN as f64);
+        let pace = |bytes: u64| {
+            self.metrics.bytes.fetch_add(bytes, Ordering::Relaxed);
+            self.sleep_until(Instant::now() + Duration::from_secs_f64(bytes as f64 / rate))
+        };
+
+        for number in self.wal.segment_numbers() {
+            let mut offset = 0;
+            while let Some(next) = self.wal.verify(number, offset).unwrap_or_else(|error| {
+                self.damage.found(&segment::path(number), &error);
+                None
+            }) {
+                pace(next - std::mem::replace(&mut offset, next))?;
+            }
+        }
+        // By name: a handle would keep a table on the disk that compaction has read and replaced meanwhile.
+        for name in &names {
+            let mut block = 0;
+            while let Some(table) = self.tables.sorted().iter().find(|table| table.name() == name).cloned()
+                && let Ok(Some((next, bytes))) = table.verify(block)
+            {
+                block = next;
+                pace(bytes)?;
+            }
+        }
+        self.settler.scrubber.begin_again();
+        let mut sled_bytes = 0;
+        loop {
+            match self.settler.verify() {
+                Ok(Some(bytes)) => {
+                    sled_bytes += bytes;
+                    pace(bytes)?;
+                }
+                Ok(None) => break,
+                Err(error @ crate::Error::RowsLost(_)) => {
+                    self.damage.found_fatal(SLED, &error);
+                    self.tables.stop(error);
+                    return Err(Closed);
+                }
+                Err(error) => {
+                    self.damage.found(SLED, &error);
+                    break;
+                }
+            }
+        }
+        self.sled_bytes = sled_bytes;
+        self.forget_purged_damage();
+        Ok(())
+    }
+
+    /// A damaged log segment is harmless once its entries are in the tables and it is removed.
+    fn forget_purged_damage(&self) {
+        let Some(known) = self.damage.known().filter(|known| !known.is_fatal) else { return };
+        let number = known.file.rsplit('/').next().and_then(segment::number);
+        if number.is_some_and(|number| !self.wal.segment_numbers().contains(&number))
+            && let Err(error) = self.damage.clear()
+        {
+            tracing::warn!(%error, "cannot remove the record of damage to a purged log segment");
+        }
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Result<(), Closed> {
+        if self.tables.sleep_until(deadline) { Ok(()) } else { Err(Closed) }
+    }
+}

@@ -1,0 +1,84 @@
+//! Salvage: makes a damaged store open again, at the price of the data that is unreadable.
+//!
+//! This is an operator's last resort, when no member has a good copy. SSTables are rewritten without their bad blocks,
+//! the rows in sled are accepted as they are, and the log ends before its first bad record. A row in a bad block is
+//! missing afterwards, or has an older value. So a salvaged store must never go on as a replica beside others.
+
+use std::sync::Arc;
+
+use crate::{
+    Error, Options,
+    damage::DamageRecord,
+    disk::Disk,
+    table::{OrderedTable, settle::Settler, shelf::Shelf, sstable::SsTable},
+    wal::{self, segment},
+};
+
+/// Salvages what a disk holds, and returns a sentence for each piece of damage that it has accepted.
+pub(super) fn salvage(
+    disk: &Arc<dyn Disk>,
+    base: Arc<dyn OrderedTable>,
+    options: &Options,
+) -> Result<Vec<String>, Error> {
+    let damage = Arc::new(DamageRecord::open(disk.clone())?);
+    let mut accepted: Vec<String> = damage.known().map(|known| known.why).into_iter().collect();
+    let shelf = Shelf::new(disk.clone(), options.key, damage.clone())?;
+    let settler = Settler::open(&**disk, base)?;
+    let mut oldest = None;
+    for table in shelf.open_all(settler.scrubber.last().0)? {
+        let bad = (0..table.blocks()).filter(|block| table.block(*block).is_err()).count();
+        let table = if bad == 0 {
+            table
+        } else {
+            accepted.push(format!("{}: dropped {bad} of {} blocks", table.name(), table.blocks()));
+            without_bad_blocks(&shelf, &table)?
+        };
+        oldest.get_or_insert(table);
+    }
+    settler.accept(oldest.as_deref())?;
+    accepted.extend(cut_log(disk, options)?);
+    damage.clear()?;
+    Ok(accepted)
+}
+
+fn without_bad_blocks(shelf: &Shelf, table: &SsTable) -> Result<Arc<SsTable>, Error> {
+    let file = shelf.new_file().map_err(Error::io("a new table"))?;
+    let mut writer = file.writer();
+    for row in (0..table.blocks()).filter_map(|block| table.block(block).ok()).flatten() {
+        writer.put(&row.key, row.value().as_deref(), false)?;
+    }
+    shelf.put(&file, writer.finish(table.about().clone())?)
+}
+
+/// Cuts the log back until it opens.
+fn cut_log(disk: &Arc<dyn Disk>, options: &Options) -> Result<Option<String>, Error> {
+    let (mut first, mut wiped) = (None, None);
+    loop {
+        let error = match wal::open(disk.clone(), options.wal, true) {
+            Ok((wal, _)) => return wal.close().map(|()| first),
+            Err(error) if error.is_damage() => error,
+            Err(error) => return Err(error),
+        };
+        first.get_or_insert_with(|| format!("{error}; dropped the log from there on"));
+        let names = disk.list(segment::FOLDER).map_err(Error::io(segment::FOLDER))?;
+        let Some(last) = names.iter().filter_map(|name| segment::number(name)).max() else {
+            return Err(error);
+        };
+        let last = segment::path(last);
+        let cut = match error {
+            Error::Corrupt { segment, offset, .. }
+                if segment == last
+                    && offset > segment::HEADER_BYTES
+                    && wiped != Some((last.clone(), offset)) =>
+            {
+                wiped = Some((segment, offset));
+                disk.open(&last).and_then(|file| {
+                    file.preallocate(offset, file.bytes()?)?;
+                    file.sync_data()
+                })
+            }
+            _ => disk.remove(&last).and_then(|()| disk.sync_folder(segment::FOLDER)),
+        };
+        cut.map_err(Error::io(last))?;
+    }
+}
