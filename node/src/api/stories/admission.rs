@@ -238,3 +238,29 @@ async fn without_room_nothing_new_begins_and_what_runs_goes_on() {
     let ended = server.call::<TerminateWorkflowExecutionResponse>("TerminateWorkflowExecution", &terminate);
     ended.await.expect("what makes room is done");
 }
+
+#[tokio::test]
+async fn a_full_disk_admits_only_batches_that_end_or_delete_runs() {
+    use everlog_proto::api::batch::v1::BatchOperationSignal;
+    use start_batch_operation_request::Operation;
+
+    let server = Fake { is_short_of_room: true, ..Fake::default() }.serve();
+    let signal = BatchOperationSignal { signal: "s".into(), ..Default::default() };
+    for (operation, expected) in [
+        (Operation::DeletionOperation(Default::default()), None),
+        (Operation::TerminationOperation(Default::default()), None),
+        (Operation::CancellationOperation(Default::default()), None),
+        (Operation::SignalOperation(signal), Some(Code::ResourceExhausted)),
+    ] {
+        let request = StartBatchOperationRequest {
+            namespace: NAMESPACE.into(),
+            job_id: "job".into(),
+            reason: "the disk is full".into(),
+            visibility_query: "WorkflowType = 't'".into(),
+            operation: Some(operation),
+            ..Default::default()
+        };
+        let started = server.call::<StartBatchOperationResponse>("StartBatchOperation", &request).await;
+        assert_eq!(started.err().map(|status| status.code), expected, "{request:?}");
+    }
+}

@@ -213,6 +213,20 @@ macro_rules! requests {
 /// Starting is for namespaces that are not on their way out.
 const STARTABLE: &[NamespaceState] = &[NamespaceState::Registered];
 
+/// Whether a batch ends or deletes its targets. That frees space, so neither a full disk nor a quota rejects it.
+fn is_cleanup(operation: &start_batch_operation_request::Operation) -> bool {
+    use start_batch_operation_request::Operation::*;
+    matches!(
+        operation,
+        CancellationOperation(_)
+            | TerminationOperation(_)
+            | DeletionOperation(_)
+            | CancelActivitiesOperation(_)
+            | TerminateActivitiesOperation(_)
+            | DeleteActivitiesOperation(_)
+    )
+}
+
 requests! {
     StartWorkflowExecutionRequest {
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
@@ -352,7 +366,7 @@ requests! {
     CountWorkersRequest {}
     DescribeWorkerRequest {}
     StartBatchOperationRequest {
-        fn is_new_work(&self) -> bool { true }
+        fn is_new_work(&self) -> bool { !self.operation.as_ref().is_some_and(is_cleanup) }
     }
     StopBatchOperationRequest {}
     DescribeBatchOperationRequest {}
