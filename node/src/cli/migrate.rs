@@ -3,6 +3,7 @@
 mod source;
 
 use std::{
+    cell::RefCell,
     collections::BTreeMap,
     path::{Path, PathBuf},
     time::Instant,
@@ -92,8 +93,9 @@ pub(super) fn export(options: Export) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
     runtime()?.block_on(async {
         let source = Source::Server(options.source.client()?, options.selection);
+        let names = RefCell::new(FileNames::default());
         for_each_run(&source, async |run: Run| {
-            let name = uuid::Uuid::try_parse(&run.execution.run_id).context("its run id is no UUID")?;
+            let name = names.borrow_mut().next(&run.execution.run_id)?;
             let write = |extension: &str, json: String| {
                 cursor_file::replace(&folder.join(format!("{name}.{extension}")), json.as_bytes())
             };
@@ -103,6 +105,19 @@ pub(super) fn export(options: Export) -> Result<()> {
         })
         .await
     })
+}
+
+/// Names the files of an export by run id. Imported runs of several workflow ids may share one.
+#[derive(Default)]
+struct FileNames(BTreeMap<uuid::Uuid, usize>);
+
+impl FileNames {
+    fn next(&mut self, run_id: &str) -> Result<String> {
+        let run_id = uuid::Uuid::try_parse(run_id).context("its run id is no UUID")?;
+        let count = self.0.entry(run_id).or_default();
+        *count += 1;
+        Ok(if *count == 1 { run_id.to_string() } else { format!("{run_id}-{count}") })
+    }
 }
 
 /// A run that fails stops no other. Parents come before their children, who may have an end to report.
@@ -165,5 +180,17 @@ async fn send(mut node: AdminClient<Channel>, run: ImportedRun) -> Result<&'stat
         };
         ensure!(began.elapsed() < PATIENCE, "{why}");
         backoff.wait(&why).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_that_share_a_run_id_get_files_of_their_own() {
+        let (mut names, run_id) = (FileNames::default(), uuid::Uuid::nil().to_string());
+        assert_eq!(names.next(&run_id).unwrap(), run_id);
+        assert_eq!(names.next(&run_id).unwrap(), format!("{run_id}-2"));
     }
 }

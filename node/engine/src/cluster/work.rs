@@ -44,7 +44,7 @@ impl Work {
         #[allow(deprecated, reason = "clients name workflows so")]
         request.executions.clear();
         request.target_executions.clear();
-        let request_id = derived_id(&target, 0, &format!("batch\0{}\0{workflow_id}", batch.run_id));
+        let request_id = derived_id(&target, 0, &format!("batch\0{}", batch.run_id));
         Work { target, request: Proto(request), request_id }
     }
 

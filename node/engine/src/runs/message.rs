@@ -189,7 +189,9 @@ pub fn derived_id(run: &RunKey, event_id: i64, what: &str) -> String {
 }
 
 fn hash_of(run: &RunKey, event_id: i64, what: &str) -> u128 {
-    xxh3_128(format!("{what}\0{}\0{}\0{event_id}", run.workflow.namespace_id, run.run_id).as_bytes())
+    // Imported runs of several workflow ids may share a run id.
+    let WorkflowKey { namespace_id, workflow_id } = &run.workflow;
+    xxh3_128(format!("{what}\0{namespace_id}\0{workflow_id}\0{}\0{event_id}", run.run_id).as_bytes())
 }
 
 /// The message that a run owes about a subject, if it still owes one.

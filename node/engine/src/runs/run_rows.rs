@@ -1,18 +1,19 @@
 //! How runs lie in the tables: which rows a change writes.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use everlog_proto::api::common::v1::Payload;
 use prost::Message;
 
 use crate::{
     base::{
-        codec::CodecError,
+        codec::{CodecError, Proto},
         key::WorkflowKey,
         planted::{self, Bug},
         rows::{
-            self, ApplyError, Kind, Rows, check_version, current_key, execution_key, history_key,
-            history_start, run_row, wake_key,
+            self, ApplyError, Kind, Rows, StoredState, check_version, current_key, execution_key,
+            history_key, history_start, run_row, wake_key,
         },
         subject::{SubjectKey, guarded},
     },
@@ -92,6 +93,27 @@ fn write(
         Some(_) => rows.put_state(execution_key(run), after.clone()),
     }
     Ok(())
+}
+
+/// Memory that a written or deleted row takes in an apply, besides its value and a workflow id in its key.
+const ROW_BYTES: usize = 256;
+
+/// Estimates the memory that [`apply`] and the event log take for a change, on the high side, without encoding
+/// anything.
+pub(crate) fn output_bytes(before: &Execution, after: &Execution) -> usize {
+    let index_rows = |run: &Execution| {
+        index::attribute_rows_max(run.visible.search_attributes.values().map(|value| value.data.len()))
+    };
+    let bytes = |fields: &BTreeMap<String, Proto<Payload>>| {
+        fields.iter().map(|(name, value)| name.len() + value.encoded_len()).sum::<usize>()
+    };
+    let index = (index_rows(before) + index_rows(after)) * ROW_BYTES;
+    // The payloads in a state are copies from its history, or are counted by `state_bytes`.
+    let state = after.approximate_bytes() + after.history_bytes as usize + after.state_bytes();
+    // The event log has a copy of the row in lists, without the memo.
+    let listed = bytes(&after.visible.memo) + 2 * bytes(&after.visible.search_attributes);
+    let deleted_rows = if after.deleted { after.history_length() as usize } else { 0 };
+    index + state + listed + deleted_rows * (ROW_BYTES + after.workflow_id().len())
 }
 
 /// The rows by which a leader finds a run that wants something.

@@ -169,6 +169,8 @@ pub(super) struct Batch<C> {
     /// Requests that wait for the changes.
     pub(super) kinds: Vec<&'static str>,
     pub(super) weight: Weight,
+    /// The output bytes in the weight, by run id.
+    outputs: BTreeMap<Arc<str>, usize>,
     /// Cost of the decisions, where they are searches.
     pub(super) steps: usize,
 }
@@ -187,9 +189,19 @@ impl<C> Batch<C> {
         act
     }
 
+    /// Weighs the rows of a run. They are written once, however many requests of the batch change it.
+    pub(super) fn weigh_run(&mut self, run_id: &Arc<str>, output_bytes: usize) {
+        let weighed = self.outputs.entry(run_id.clone()).or_default();
+        self.weight.add_output(output_bytes.saturating_sub(*weighed));
+        *weighed = output_bytes.max(*weighed);
+    }
+
     /// What does not fit into this entry waits until it is committed.
     fn is_full(&self) -> bool {
-        self.weight.is_full() || self.steps >= STEPS_PER_TURN_MAX
+        // To split the requests to one large run would only write it more often.
+        let is_heavy =
+            if self.outputs.len() > 1 { self.weight.is_full() } else { self.weight.is_full_of_facts() };
+        is_heavy || self.steps >= STEPS_PER_TURN_MAX
     }
 }
 

@@ -5,6 +5,9 @@
 //! stops to decide when it has filled an entry on its own; what still waits for it is decided when that is
 //! committed.
 //!
+//! An entry is also weighed by its output: a termination of a few bytes rewrites a state and all its index rows, and
+//! every replica holds the rows of one entry in memory together.
+//!
 //! Before a subject takes over what a request led to, its facts are proven: an entry has room for them, and
 //! the decoder of the replicas reads them. The leader is the last who can refuse. What is in the log, every
 //! member has to apply, now and at each start.
@@ -37,6 +40,9 @@ pub const ENTRY_FACTS_MAX: usize = 4096;
 /// The same in bytes. An entry ends with the request that crosses the bound, so that requests of a few
 /// megabytes each, however many wait, never add up to an entry that no log or network would take.
 pub const ENTRY_BYTES_FULL: usize = 4 << 20;
+/// Memory that the rows of one entry may take, by an estimate that errs on the high side. An entry ends with the
+/// subject that crosses it.
+pub(super) const ENTRY_OUTPUT_BYTES_FULL: usize = 16 << 20;
 /// What a single request may add to an entry. The most is a reset, which copies a history.
 pub const REQUEST_FACTS_BYTES_MAX: usize = 64 << 20;
 /// No entry is larger: a subject's last request can cross the bound, and so can an entry's last subject.
@@ -47,6 +53,7 @@ pub const ENTRY_BYTES_MAX: usize = 2 * ENTRY_BYTES_FULL + REQUEST_FACTS_BYTES_MA
 pub(super) struct Weight {
     facts: usize,
     bytes: usize,
+    output_bytes: usize,
 }
 
 impl Weight {
@@ -55,12 +62,21 @@ impl Weight {
         self.bytes += facts.iter().map(codec::size).sum::<usize>();
     }
 
+    /// Adds memory that the apply will take for rows.
+    pub(super) fn add_output(&mut self, bytes: usize) {
+        self.output_bytes += bytes;
+    }
+
     pub(super) fn facts(&self) -> usize {
         self.facts
     }
 
     /// Whether whatever else there is belongs into another entry.
     pub(super) fn is_full(&self) -> bool {
+        self.is_full_of_facts() || self.output_bytes >= ENTRY_OUTPUT_BYTES_FULL
+    }
+
+    pub(super) fn is_full_of_facts(&self) -> bool {
         self.facts >= ENTRY_FACTS_MAX || self.bytes >= ENTRY_BYTES_FULL
     }
 }
@@ -227,6 +243,7 @@ impl Proposer {
     pub(super) fn weigh(&mut self, weight: Weight) {
         self.draft.weight.facts += weight.facts;
         self.draft.weight.bytes += weight.bytes;
+        self.draft.weight.output_bytes += weight.output_bytes;
         if self.draft.weight.is_full() {
             self.propose();
         }

@@ -17,7 +17,7 @@ use super::{
     proposer::{Proposer, prove},
 };
 use crate::{
-    base::{key::WorkflowKey, rows::Kind, stamp::Stamp, time::Time},
+    base::{codec, key::WorkflowKey, rows::Kind, stamp::Stamp, time::Time},
     runs::reply::Reply,
     schedule::{
         self,
@@ -178,6 +178,8 @@ impl Actor for Schedule {
         self.answer_descriptions(stamp, batch);
         let facts = std::mem::take(&mut batch.changes);
         let state = self.state.as_mut().filter(|_| !facts.is_empty())?;
+        // The state, its row in lists, and a record in the event log.
+        batch.weight.add_output(3 * codec::size(&**state));
         let version = state.version;
         Arc::make_mut(state).version += 1;
         let (key, prepared) = (self.key.clone(), Some(state.clone()));

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     base::{
+        codec,
         planted::{self, Bug},
         reject::Reject,
         rows,
@@ -332,6 +333,8 @@ impl Standalone {
             .or_insert_with(|| Run::new(Arc::new(standalone::Standalone::fresh(state.run.clone()))));
         let position = batch.changes.iter().position(|change| change.run == state.run);
         let position = position.unwrap_or_else(|| {
+            // The state and its row in lists. Later growth is weighed as facts.
+            batch.weigh_run(&state.run.run.run_id, 2 * codec::size(&state));
             let (run, version) = (state.run.clone(), state.version);
             batch.changes.push(StandaloneChange { run, version, facts: Vec::new(), prepared: None });
             batch.changes.len() - 1

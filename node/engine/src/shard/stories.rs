@@ -3,7 +3,8 @@
 use std::{collections::VecDeque, time::Duration};
 
 use everlog_proto::api::{
-    common::v1::{Payload, Payloads, WorkflowExecution, WorkflowType},
+    common::v1::{Memo, Payload, Payloads, SearchAttributes, WorkflowExecution, WorkflowType},
+    enums::v1::WorkflowExecutionStatus,
     failure::v1::Failure,
     schedule::v1::{Schedule, ScheduleAction, schedule_action::Action},
     taskqueue::v1::TaskQueue,
@@ -19,17 +20,21 @@ use prost::Message;
 use super::{
     ACTORS_IDLE_MAX, ENTRY_BYTES_FULL, ENTRY_FACTS_MAX, Input, Output, Shard,
     actors::{WOKEN_MAX, WOKEN_PATIENCE},
+    proposer::ENTRY_OUTPUT_BYTES_FULL,
 };
 use crate::{
     base::{
         key::{SLOTS, WorkflowKey},
         limits::Limits,
         nesting,
+        payload::keywords,
         reject::Reject,
+        rows::{Rows, execution_key},
         time::Time,
     },
     deployment::{DeploymentKey, request::DeploymentRequest},
     runs::{
+        execution::Execution,
         request::Request,
         standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     },
@@ -191,6 +196,81 @@ fn whatever_an_entry_speaks_of_has_the_same_bound() {
         assert!(all > (REQUESTS as usize - 2) * BYTES, "everything is there: {sizes:?}");
         assert!(sizes.iter().all(|size| *size <= ENTRY_BYTES_FULL + 2 * BYTES), "{sizes:?}");
     }
+}
+
+/// The most that one entry writes, when requests arrive together at workflows that were started like this.
+fn most_written(
+    runs: usize,
+    start: &StartWorkflowExecutionRequest,
+    request: impl Fn() -> Request,
+) -> Written {
+    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    let mut together = |request: &dyn Fn() -> Request| {
+        for run in 0..runs {
+            let key = WorkflowKey::new("n", &run.to_string());
+            shard.handle(now, Input::request(run as u64, (key, request())), &tables);
+        }
+        shard.end_turn(now, &tables);
+        let (mut most, mut changes) = (Written::default(), 0);
+        while let Some(output) = shard.poll() {
+            if let Output::Propose { proposal, entry, .. } = output {
+                tables.apply(&entry).expect("a committed entry applies");
+                shard.handle(now, Input::Committed { proposal }, &tables);
+                changes += entry.parts.len();
+                most = std::cmp::max_by_key(most, std::mem::take(&mut tables.written), |it| it.bytes);
+            }
+        }
+        assert_eq!(changes, runs);
+        most
+    };
+    together(&|| Request::Start(Box::new(start.clone())));
+    together(&request)
+}
+
+#[test]
+fn small_requests_that_write_much_are_cut_into_several_entries() {
+    let terminate = || Request::Terminate(Box::default());
+    let fields =
+        [("large".to_owned(), Payload { data: vec![b'x'; SIGNAL_BYTES], ..Payload::default() })].into();
+    let start = StartWorkflowExecutionRequest { memo: Some(Memo { fields }), ..Default::default() };
+    let written = most_written(20, &start, terminate);
+    assert!(written.bytes <= ENTRY_OUTPUT_BYTES_FULL + 3 * SIGNAL_BYTES, "{written:?}");
+
+    const RUNS: usize = 160;
+    const KEYWORDS: usize = 250;
+    let indexed_fields = [("List".to_owned(), keywords((0..KEYWORDS).map(|word| word.to_string())))].into();
+    let search_attributes = Some(SearchAttributes { indexed_fields });
+    let start = StartWorkflowExecutionRequest { search_attributes, ..Default::default() };
+    let written = most_written(RUNS, &start, terminate);
+    assert!(written.removed < RUNS * KEYWORDS, "{written:?}");
+}
+
+#[test]
+fn deletions_of_long_histories_of_one_workflow_id_are_cut_into_several_entries() {
+    const RUNS: usize = 8;
+    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let key = WorkflowKey::new("n", "cron");
+    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    for run in 0..RUNS {
+        let run = key.run(&run.to_string());
+        let closed = Execution {
+            key: Some(run.clone()),
+            status: WorkflowExecutionStatus::Completed as i32,
+            close_time: Some(now),
+            next_event_id: 50_000,
+            ..Execution::default()
+        };
+        tables.put_state(execution_key(&run), closed.into());
+        let delete = Request::Delete { run_id: run.run_id.to_string() };
+        shard.handle(now, Input::request(0, (key.clone(), delete)), &tables);
+    }
+    shard.end_turn(now, &tables);
+    let deleted = std::iter::from_fn(|| shard.poll()).map(|output| match output {
+        Output::Propose { entry, .. } => entry.of_runs().count(),
+        _ => 0,
+    });
+    assert_eq!(deleted.sum::<usize>(), 2, "the others wait for this entry");
 }
 
 #[test]
@@ -524,14 +604,14 @@ fn what_a_workflow_writes() {
         before = now;
     }
     expect![[r#"
-        start order-1                     7 rows, 1357 bytes,  0 removed
+        start order-1                     7 rows, 1373 bytes,  0 removed
         signal order-1 name=paid          2 rows,  697 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    4 rows, 1445 bytes,  0 removed
+        finish order-1 activity=charge    4 rows, 1453 bytes,  0 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
         complete-activity order-1 charge ok  3 rows,  959 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      6 rows, 1420 bytes,  4 removed
+        finish order-1 complete=done      6 rows, 1436 bytes,  4 removed
         delete order-1                    0 rows,    0 bytes, 11 removed
     "#]]
     .assert_eq(&table);

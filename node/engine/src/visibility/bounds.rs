@@ -152,6 +152,38 @@ fn a_page_reads_few_rows_among_thousands() {
     );
 }
 
+#[test]
+fn a_run_has_few_short_index_rows_and_is_found_by_every_keyword() {
+    let names: Vec<String> = (0..13).map(|number| format!("a{number}{}", "n".repeat(900))).collect();
+    let list = |words: usize| {
+        let words = (0..words).map(|word| format!("w{word}"));
+        Bytes::from(encode_ordered(&crate::base::payload::keywords(words)))
+    };
+    let mut tables = MemoryTables::default();
+    // No list of the first run overflows, some of the second do, and all of the third.
+    for words in [10, 100, 400] {
+        let row = Row {
+            namespace_id: NAMESPACE.to_owned(),
+            run_id: words.to_string(),
+            search_attributes: names.iter().map(|name| (name.clone(), list(words))).collect(),
+            ..Row::default()
+        };
+        let keys = index::keys(0, &row);
+        assert!(keys.len() <= 1 + index::INDEXED_TEXTS_MAX + names.len(), "{} rows", keys.len());
+        assert!(keys.iter().all(|key| key.len() < 100));
+        index::replace(&mut tables, 0, None, Some(&row)).unwrap();
+    }
+    let attributes = names.iter().map(|name| (name.clone(), ValueType::KeywordList)).collect();
+    for name in &names {
+        for (condition, runs) in [("= 'w9'", 3), ("IN ('w98', 'w99')", 2), ("= 'w399'", 1), ("= 'w400'", 0)] {
+            let filter = Filter::parse(&format!("{name} {condition}"), &attributes).unwrap();
+            let listed = search(&filter, &[0]).list(&tables, PAGE).unwrap().rows.len();
+            let counted = search(&filter, &[0]).count(&tables).unwrap().0.total;
+            assert_eq!((listed, counted), (runs, runs as i64), "{condition}");
+        }
+    }
+}
+
 /// A run starts each hour, and closes at once but for one, which closes last.
 #[test]
 fn a_sorted_page_reads_few_rows_or_is_refused() {

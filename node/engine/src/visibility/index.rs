@@ -7,12 +7,18 @@
 //! I namespace, 'T', type, status, sort key         by type and status
 //! I namespace, 'P', workflow id, sort key          by parent
 //! I namespace, 'A', attribute, text, sort key      by a search attribute that is a text, or a list of texts
+//! I namespace, 'O', attribute, sort key            overflow: the attribute's texts have no rows
 //! N namespace, type                                how many runs, by status
 //! ```
+//!
+//! Parents, attributes and texts are hashed, so keys are short. A collision costs a read: every run that an index
+//! row finds is checked against the query. For the same reason a run with too many texts needs only an overflow
+//! row, which every query by that attribute reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     fields::NAMESPACE_DIVISION,
@@ -29,8 +35,8 @@ use crate::{
     visibility::predefined_attributes,
 };
 
-/// Longer texts are found by reading all rows.
-pub(super) const INDEXED_TEXT_BYTES_MAX: usize = 2_048;
+/// Texts of one run that get an index row each. Part of the stored format.
+pub(super) const INDEXED_TEXTS_MAX: usize = 256;
 /// Of what the system sets, only what is asked for often: most runs have the rest.
 const INDEXED_PREDEFINED: [&str; 1] = ["TemporalScheduledById"];
 
@@ -43,6 +49,7 @@ pub(super) enum Term<'a> {
     Class { workflow_type: &'a str, status: i32 },
     Parent(&'a str),
     Attribute { name: &'a str, text: &'a str },
+    Overflow { name: &'a str },
 }
 
 impl Term<'_> {
@@ -58,16 +65,24 @@ impl Term<'_> {
             }
             Term::Parent(workflow_id) => {
                 key.push(b'P');
-                push_text(&mut key, workflow_id);
+                push_hash(&mut key, workflow_id);
             }
             Term::Attribute { name, text } => {
                 key.push(b'A');
-                push_text(&mut key, name);
-                push_text(&mut key, text);
+                push_hash(&mut key, name);
+                push_hash(&mut key, text);
+            }
+            Term::Overflow { name } => {
+                key.push(b'O');
+                push_hash(&mut key, name);
             }
         }
         key
     }
+}
+
+fn push_hash(key: &mut Vec<u8>, text: &str) {
+    key.extend(xxh3_64(text.as_bytes()).to_be_bytes());
 }
 
 /// The run's row in list order, its key and value.
@@ -93,24 +108,35 @@ pub fn keys(slot: u16, row: &Row) -> BTreeSet<Vec<u8>> {
         keys.insert([term.start(slot, &row.namespace_id), sort_key.clone()].concat());
     };
     add(class);
-    if let Some(parent) = row.parent.as_ref().filter(|parent| is_indexed_text(&parent.workflow_id)) {
+    if let Some(parent) = &row.parent {
         add(Term::Parent(&parent.workflow_id));
     }
-    for name in row.search_attributes.keys().filter(|name| is_indexed(name)) {
-        for text in texts(row, name) {
-            add(Term::Attribute { name, text: &text });
+    let names = row.search_attributes.keys().filter(|name| is_indexed(name));
+    let mut attributes: Vec<_> = names.map(|name| (name, texts(row, name))).collect();
+    // The longest lists overflow first.
+    attributes.sort_by_key(|(_, texts)| texts.len());
+    let mut count = 0;
+    for (name, texts) in attributes {
+        count += texts.len();
+        if count <= INDEXED_TEXTS_MAX {
+            texts.iter().for_each(|text| add(Term::Attribute { name, text }));
+        } else {
+            add(Term::Overflow { name });
         }
     }
     keys
 }
 
+/// An upper bound of the index rows for search attributes whose values have these sizes, without parsing them.
+pub(crate) fn attribute_rows_max(value_bytes: impl ExactSizeIterator<Item = usize>) -> usize {
+    let attributes = value_bytes.len();
+    let texts: usize = value_bytes.map(|bytes| bytes / r#""","#.len()).sum();
+    attributes + texts.min(INDEXED_TEXTS_MAX)
+}
+
 pub(super) fn is_indexed(attribute: &str) -> bool {
     INDEXED_PREDEFINED.contains(&attribute)
         || !predefined_attributes().iter().any(|(predefined, _)| *predefined == attribute)
-}
-
-pub(super) fn is_indexed_text(text: &str) -> bool {
-    text.len() <= INDEXED_TEXT_BYTES_MAX
 }
 
 /// The texts of an attribute that are worth a row each. What is found by them is looked at again.
@@ -126,7 +152,7 @@ fn texts(row: &Row, attribute: &str) -> Vec<String> {
         None => Vec::new(),
     };
     let text = |value| if let Json::Text(text) = value { Some(text) } else { None };
-    values.into_iter().filter_map(text).filter(|text| is_indexed_text(text)).collect()
+    values.into_iter().filter_map(text).collect()
 }
 
 /// How many runs of one type there are in a block, by whether they have a namespace division and by status.

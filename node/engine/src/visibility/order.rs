@@ -3,7 +3,7 @@
 //! Shards' parts are merged, and pages go on, by these keys as by those of the list's own order. Rows that are
 //! equal come by their start, latest first, so a run that closes between two pages keeps its place.
 
-use super::{fields::Field, page::latest_first, row::Row, value::Value};
+use super::{fields::Field, row::Row, value::Value};
 
 const SIGN: u64 = 1 << 63;
 
@@ -44,7 +44,6 @@ pub(super) fn sort_key(order: &[Order], row: &Row) -> Vec<u8> {
     }
     let mut key = Vec::new();
     order.iter().for_each(|by| by.push(row, &mut key));
-    key.extend(latest_first(row.start_time).to_be_bytes());
-    key.extend(row.run_id.as_bytes());
+    row.push_tiebreaker(&mut key);
     key
 }

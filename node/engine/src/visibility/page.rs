@@ -12,6 +12,7 @@ use everlog_proto::api::{
     },
 };
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     filter::{Filter, status_name},
@@ -39,14 +40,21 @@ const OPEN: [u8; 8] = [0; 8];
 impl Row {
     /// Sorts as lists do.
     pub fn sort_key(&self) -> Vec<u8> {
-        let mut key = Vec::with_capacity(16 + self.run_id.len());
+        let mut key = Vec::with_capacity(24 + self.run_id.len());
         match self.close_time {
             None => key.extend(OPEN),
             Some(close) => key.extend(latest_first(close).max(1).to_be_bytes()),
         }
+        self.push_tiebreaker(&mut key);
+        key
+    }
+
+    /// Ends a sort key, and makes it unique. A run id alone does not: an import can bring one history, with its
+    /// times, under several workflow ids. The workflow id is hashed, since it may be long.
+    pub(super) fn push_tiebreaker(&self, key: &mut Vec<u8>) {
         key.extend(latest_first(self.start_time).to_be_bytes());
         key.extend(self.run_id.as_bytes());
-        key
+        key.extend(xxh3_64(self.workflow_id.as_bytes()).to_be_bytes());
     }
 }
 

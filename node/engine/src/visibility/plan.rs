@@ -8,7 +8,7 @@ use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 use super::{
     fields::{Field, Source},
     filter::{Comparison, Condition, Filter},
-    index::{is_indexed, is_indexed_text},
+    index::is_indexed,
     page::{SortKeys, after_close, after_start, is_closed},
     row::Row,
     value::Value,
@@ -140,7 +140,7 @@ fn path(demand: &Condition) -> Option<Path> {
         Condition::ListHas { field, not: false, values } => (field, values.clone()),
         _ => return None,
     };
-    if texts.len() > VALUES_MAX || !texts.iter().all(|text| is_indexed_text(text)) {
+    if texts.len() > VALUES_MAX {
         return None;
     }
     match &field.source {

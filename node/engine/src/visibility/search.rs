@@ -262,7 +262,8 @@ impl Search<'_> {
             (_, Some(classes)) if pays && (!by_term || classes.wanted <= FEW_RUNS) => classes.terms(),
             (Path::Parents(parents), _) => parents.iter().map(|parent| Term::Parent(parent)).collect(),
             (Path::Attribute { name, texts }, _) => {
-                texts.iter().map(|text| Term::Attribute { name, text }).collect()
+                let terms = texts.iter().map(|text| Term::Attribute { name, text });
+                terms.chain([Term::Overflow { name }]).collect()
             }
             _ => {
                 streams.push(self.stream(stored, plan, listed_start(block, self.namespace_id), None));

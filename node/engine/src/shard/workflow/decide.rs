@@ -30,7 +30,7 @@ use crate::{
         message::{self, Body, Message, Outcome, Subject},
         reply::Reply,
         request::{ActivityRef, Request},
-        set_back,
+        run_rows, set_back,
         turn::{NewRun, Turn},
         volatile::Volatile,
     },
@@ -403,6 +403,8 @@ impl Batch<RunChanges> {
     ) {
         let key = execution.key().clone();
         let Some(run) = workflow.runs.get_mut(&key.run_id) else { return };
+        let before = self.changes.bases.get(&key.run_id).map_or(&run.execution, |base| &base.execution);
+        self.weigh_run(&key.run_id, run_rows::output_bytes(before, &execution));
         let change = self.changes.entry(&key, execution.version);
         let added = change.facts.len();
         change.facts.append(&mut run.soft);

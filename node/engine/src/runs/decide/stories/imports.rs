@@ -1,5 +1,7 @@
 //! Runs that move from one story to another, and histories that no server has written.
 
+use std::collections::BTreeSet;
+
 use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
 use prost::Message as _;
 
@@ -8,12 +10,14 @@ use crate::{
     runs::{
         decide::{activity::pending_info, import::Import},
         fact::Event,
+        message::derived_id,
         reply::Reply,
         request::Request,
         todo,
     },
     shard::World,
     testing::Story,
+    visibility::Row,
 };
 
 fn story(lines: &str) -> Story {
@@ -45,6 +49,27 @@ fn export(story: &Story) -> Vec<(String, Import)> {
 fn import(story: &mut Story, (id, import): (String, Import)) -> Result<bool, Reject> {
     let reply = story.request(&id, Request::Import(Box::new(import)))?;
     Ok(matches!(reply, Reply::Imported { is_new: true }))
+}
+
+#[test]
+fn copies_of_one_history_share_no_row_and_no_request_id() {
+    // More copies than blocks, so that some share one.
+    const COPIES: usize = 65;
+    let (_, run) = export(&story("start w")).remove(0);
+    let mut here = story("");
+    for copy in 0..COPIES {
+        let (id, mut run) = (format!("copy-{copy}"), run.clone());
+        let mut first = HistoryEvent::decode(&run.events[0].bytes[..]).unwrap();
+        if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut first.attributes {
+            started.workflow_id.clone_from(&id);
+        }
+        run.events[0] = Event::new(first);
+        assert_eq!(import(&mut here, (id, run)), Ok(true));
+    }
+    let runs = here.tables.executions();
+    let sort_keys: BTreeSet<_> = runs.iter().map(|run| Row::of(run).sort_key()).collect();
+    let request_ids: BTreeSet<_> = runs.iter().map(|run| derived_id(run.key(), 5, "signal")).collect();
+    assert_eq!((sort_keys.len(), request_ids.len()), (COPIES, COPIES));
 }
 
 #[test]
