@@ -67,7 +67,7 @@ pub async fn read(context: &NodeContext, query: &Query) -> Result<Page, Reject> 
         NodeReply::Events(part) => Ok(part),
         _ => Err(misfit()),
     });
-    Ok(query.merge(parts.collect::<Result<_, _>>()?))
+    query.merge(parts.collect::<Result<_, _>>()?)
 }
 
 async fn of_all_shards(context: &NodeContext, request: &EventLogRequest) -> Result<Vec<NodeReply>, Reject> {

@@ -3,6 +3,10 @@
 //! The fold writes it, in the same apply as the history, so the Raft log carries nothing more. Each block of slots has
 //! a [`Head`] and numbers its events without a gap. A consumer's position is one number for each block, so the head
 //! says exactly whether it has missed anything. The head is also the switch: no leader has to know of it.
+//!
+//! After a rollback, as to an older copy of a data directory, other events get the same numbers. So each record also
+//! has an *epoch*: a hash of the epoch before it and of the nanosecond in which its entry was proposed. Replicas agree
+//! on it, and once two logs diverge, all their later epochs differ. So no node has to notice the rollback.
 
 pub mod read;
 #[cfg(test)]
@@ -16,6 +20,7 @@ use everlog_proto::{
 };
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     base::{
@@ -53,12 +58,16 @@ pub struct Head {
     next: u64,
     /// Times never go back in a block, whatever the clocks of its leaders say.
     latest: Time,
+    /// The epoch of the last record, also when that has expired.
+    epoch: u64,
 }
 
 /// One row: events of one change. Its key has the number of the last one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     at: Time,
+    previous_epoch: u64,
+    epoch: u64,
     /// The run after the change, for filters.
     run: Row,
     events: Vec<Logged>,
@@ -168,10 +177,12 @@ impl Head {
         }
     }
 
-    fn append(&mut self, rows: &mut impl Rows, block: u16, record: Record) {
-        self.next += record.events.len() as u64;
-        self.latest = self.latest.max(record.at);
-        let record = Record { at: self.latest, ..record };
+    fn append(&mut self, rows: &mut impl Rows, block: u16, at: Time, run: Row, events: Vec<Logged>) {
+        let previous_epoch = self.epoch;
+        self.epoch = xxh3_64_with_seed(&at.0.to_be_bytes(), previous_epoch);
+        self.next += events.len() as u64;
+        self.latest = self.latest.max(at);
+        let record = Record { at: self.latest, previous_epoch, epoch: self.epoch, run, events };
         rows.put_new(record_key(block, &self.namespace_id, self.next - 1), record.encode());
         rows.put(head_key(block, &self.namespace_id), self.encode());
     }
@@ -201,7 +212,7 @@ pub(super) fn of_run(
             event_type: event.event.event_type,
             bytes: event.bytes.to_vec().into(),
         });
-        head.append(rows, block, Record { at, run: run.clone(), events: events.collect() });
+        head.append(rows, block, at, run.clone(), events.collect());
     }
     Ok(())
 }
@@ -223,7 +234,7 @@ pub(super) fn of_schedule(rows: &mut impl Rows, at: Time, change: &ScheduleChang
         if let Some(action) = state.recent.last().filter(|_| state.counts.actions > taken) {
             let event =
                 Logged::ScheduleAction { schedule_id: key.schedule_id().to_owned(), action: action.clone() };
-            head.append(rows, block, Record { at, run: started_by(&state, action), events: vec![event] });
+            head.append(rows, block, at, started_by(&state, action), vec![event]);
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ use everlog_engine::{
     schedule::decide::action_result,
     subject::event_log::{
         Logged, is_logged,
-        read::{Found, PAGE_EVENTS_MAX, Page, Positions, Query, Start},
+        read::{Cursor, Found, PAGE_EVENTS_MAX, Page, Query, Start},
     },
 };
 use everlog_proto::{
@@ -81,7 +81,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> Answer {
         if page.is_caught_up {
             sleep(LOOK_EVERY).await;
         }
-        query.start = Start::At(page.to);
+        query.start = Start::At(Cursor::of(&page.to));
     }
 }
 
@@ -94,9 +94,9 @@ impl LogId {
         LogId(xxhash_rust::xxh3::xxh3_64(format!("{cluster_id}\0{namespace_id}").as_bytes()))
     }
 
-    fn cursor(self, positions: &Positions) -> String {
-        let mut bytes = [&CURSOR_PREFIX[..], &self.0.to_be_bytes()].concat();
-        positions.values().for_each(|position| encode_varint(*position, &mut bytes));
+    fn cursor(self, cursor: &Cursor) -> String {
+        let mut bytes = [&CURSOR_PREFIX[..], &self.0.to_be_bytes(), &cursor.epochs.to_be_bytes()].concat();
+        cursor.numbers.values().for_each(|number| encode_varint(*number, &mut bytes));
         bytes.extend(checksum(&bytes));
         URL_SAFE_NO_PAD.encode(bytes)
     }
@@ -106,7 +106,7 @@ impl LogId {
             "" | "earliest" => Ok(Start::Earliest),
             "latest" => Ok(Start::Latest),
             _ => match parse(cursor) {
-                Some((log, positions)) if log == self.0 => Ok(Start::At(positions)),
+                Some((log, cursor)) if log == self.0 => Ok(Start::At(cursor)),
                 Some(_) => Err(Status::failed_precondition("the cursor is of another cluster or namespace")),
                 None => Err(Status::invalid_argument("the cursor is damaged")),
             },
@@ -115,14 +115,15 @@ impl LogId {
 
     fn response(self, namespace: &str, page: Page) -> Result<ReadEventsResponse, Status> {
         let (mut positions, mut events) = (page.from, Vec::new());
-        for Found { block, number, at, run, event } in page.events {
-            positions.insert(block, number + 1);
+        for found in page.events {
+            positions.insert(found.block, found.after());
+            let Found { block, number, epoch, at, run, event, .. } = found;
             let mut shown = Event {
-                id: format!("{:016x}-{}-{number}", self.0, block / SLOTS_PER_BLOCK),
+                id: format!("{:016x}-{}-{number}-{epoch:016x}", self.0, block / SLOTS_PER_BLOCK),
                 time: Some(at.proto()),
                 namespace: namespace.to_owned(),
                 execution: Some(run.info()),
-                cursor: self.cursor(&positions),
+                cursor: self.cursor(&Cursor::of(&positions)),
                 ..Event::default()
             };
             match event {
@@ -137,17 +138,22 @@ impl LogId {
             }
             events.push(shown);
         }
-        Ok(ReadEventsResponse { events, cursor: self.cursor(&page.to), caught_up: page.is_caught_up })
+        Ok(ReadEventsResponse {
+            events,
+            cursor: self.cursor(&Cursor::of(&page.to)),
+            caught_up: page.is_caught_up,
+        })
     }
 }
 
-fn parse(cursor: &str) -> Option<(u64, Positions)> {
+fn parse(cursor: &str) -> Option<(u64, Cursor)> {
     let bytes = URL_SAFE_NO_PAD.decode(cursor).ok()?;
     let (bytes, _) = bytes.split_last_chunk::<4>().filter(|(bytes, sum)| checksum(bytes) == **sum)?;
-    let (log, mut rest) = bytes.strip_prefix(&CURSOR_PREFIX)?.split_first_chunk()?;
+    let (log, rest) = bytes.strip_prefix(&CURSOR_PREFIX)?.split_first_chunk()?;
+    let (epochs, mut rest) = rest.split_first_chunk()?;
     let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
-    let positions = blocks.map(|block| Some((block, decode_varint(&mut rest).ok()?)));
-    Some((u64::from_be_bytes(*log), positions.collect::<Option<_>>()?))
+    let numbers = blocks.map(|block| Some((block, decode_varint(&mut rest).ok()?))).collect::<Option<_>>()?;
+    Some((u64::from_be_bytes(*log), Cursor { numbers, epochs: u64::from_be_bytes(*epochs) }))
 }
 
 /// A cursor with one wrong letter would skip events.
@@ -157,26 +163,30 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
 
 #[cfg(test)]
 mod tests {
+    use everlog_engine::subject::event_log::read::Position;
     use tonic::Code;
 
     use super::*;
 
+    fn sample() -> Cursor {
+        let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
+        Cursor::of(
+            &blocks.map(|block| (block, Position { next: u64::from(block).pow(3), epoch: 7 })).collect(),
+        )
+    }
+
     #[test]
     fn a_cursor_is_what_it_was() {
-        let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
-        let positions: Positions = blocks.map(|block| (block, u64::from(block).pow(3))).collect();
-        let cursor = LogId::new("cluster", "ns").cursor(&positions).into_bytes();
+        let cursor = LogId::new("cluster", "ns").cursor(&sample()).into_bytes();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-cursor-1.bin");
         assert_eq!(everlog_engine::testing::golden_file(path, || cursor.clone()), cursor);
     }
 
     #[test]
     fn a_cursor_counts_unchanged_and_in_its_own_log_only() {
-        let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
-        let positions: Positions = blocks.map(|block| (block, u64::from(block).pow(3))).collect();
         let log = LogId::new("cluster", "ns");
-        let cursor = log.cursor(&positions);
-        assert_eq!(log.start(&cursor).unwrap(), Start::At(positions));
+        let cursor = log.cursor(&sample());
+        assert_eq!(log.start(&cursor).unwrap(), Start::At(sample()));
         for other in [LogId::new("restored", "ns"), LogId::new("cluster", "other")] {
             assert_eq!(other.start(&cursor).unwrap_err().code(), Code::FailedPrecondition);
         }

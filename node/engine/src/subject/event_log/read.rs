@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Head, Logged, Order, Record, head_key, record_key};
 use crate::{
@@ -25,14 +26,41 @@ const HELD_ROW_BYTES_MAX: usize = 64 << 10;
 /// What one order deletes.
 const EXPIRED_ROWS_MAX: usize = 4_096;
 
-/// By block: the number of the next event.
-pub type Positions = BTreeMap<u16, u64>;
+/// A place between two events of a block.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Position {
+    /// The number of the event after it.
+    pub next: u64,
+    /// The epoch of the event before it.
+    pub epoch: u64,
+}
+
+/// By block.
+pub type Positions = BTreeMap<u16, Position>;
+
+/// Positions as a consumer keeps them. One hash stands for the epochs of all blocks, so that it stays short.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// By block: the number of the next event.
+    pub numbers: BTreeMap<u16, u64>,
+    pub epochs: u64,
+}
+
+impl Cursor {
+    pub fn of(positions: &Positions) -> Cursor {
+        let chain = |hash, position: &Position| xxh3_64_with_seed(&position.epoch.to_be_bytes(), hash);
+        Cursor {
+            numbers: positions.iter().map(|(block, position)| (*block, position.next)).collect(),
+            epochs: positions.values().fold(0, chain),
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Start {
     Earliest,
     Latest,
-    At(Positions),
+    At(Cursor),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,9 +77,22 @@ pub struct Query {
 pub struct Found {
     pub block: u16,
     pub number: u64,
+    pub epoch: u64,
+    /// The epoch of the event before it.
+    pub previous_epoch: u64,
     pub at: Time,
     pub run: Row,
     pub event: Logged,
+}
+
+impl Found {
+    fn before(&self) -> Position {
+        Position { next: self.number, epoch: self.previous_epoch }
+    }
+
+    pub fn after(&self) -> Position {
+        Position { next: self.number + 1, epoch: self.epoch }
+    }
 }
 
 /// The events between two positions that pass the filter, oldest first.
@@ -81,22 +122,25 @@ impl Query {
             let position = match &self.start {
                 Start::Earliest => head.first,
                 Start::Latest => head.next,
-                Start::At(positions) => positions.get(&block).copied().unwrap_or(u64::MAX),
+                Start::At(cursor) => cursor.numbers.get(&block).copied().unwrap_or(u64::MAX),
             };
             if position > head.next {
-                return Err(Reject::InvalidArgument("the cursor is ahead of the event log".into()));
+                return Err(rolled_back());
             }
             if position < head.first {
                 return Err(self.missed());
             }
-            page.from.insert(block, position);
-            ends.insert(block, head.next);
-            let waiting = records(tables, block, &self.namespace_id, position..head.next).map(|row| {
-                row.map(|(last, record)| {
-                    (last, record.at, (codec::size(&record) <= HELD_ROW_BYTES_MAX).then_some(record))
-                })
-            });
-            sources.push((block, waiting.peekable()));
+            let mut waiting = records(tables, block, &self.namespace_id, position..head.next);
+            let first = waiting.next().transpose().map_err(unreadable)?;
+            let epoch = match &first {
+                Some((last, record)) => record.epoch_before(*last, position),
+                None => (position == head.next).then_some(head.epoch),
+            };
+            page.from.insert(block, Position { next: position, epoch: epoch.ok_or_else(|| self.missed())? });
+            ends.insert(block, Position { next: head.next, epoch: head.epoch });
+            let first = first.map(|(last, record)| Ok(Waiting::of(last, record)));
+            let waiting = waiting.map(|row| row.map(|(last, record)| Waiting::of(last, record)));
+            sources.push((block, first.into_iter().chain(waiting).peekable()));
         }
         page.to = page.from.clone();
         let (mut read_bytes, mut found_bytes) = (0, 0);
@@ -105,7 +149,7 @@ impl Query {
         };
         while read_bytes < READ_BYTES_MAX && !is_full(&page, found_bytes) {
             let times = sources.iter_mut().enumerate().filter_map(|(index, (_, records))| {
-                Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |(_, at, _)| *at), index))
+                Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |row| row.at), index))
             });
             let Some((_, oldest)) = times.min() else {
                 // Rows that the heads counted have expired since.
@@ -116,7 +160,9 @@ impl Query {
                 };
             };
             let (block, records) = &mut sources[oldest];
-            let Some((last, _, held)) = records.next().transpose().map_err(unreadable)? else { continue };
+            let Some(Waiting { last, held, .. }) = records.next().transpose().map_err(unreadable)? else {
+                continue;
+            };
             let record = match held {
                 Some(record) => record,
                 None => {
@@ -125,7 +171,7 @@ impl Query {
                 }
             };
             read_bytes += codec::size(&record);
-            let (first, position) = (last + 1 - record.events.len() as u64, page.to[&*block]);
+            let (first, position) = (last + 1 - record.events.len() as u64, page.to[&*block].next);
             if first > position {
                 return Err(self.missed());
             }
@@ -135,10 +181,11 @@ impl Query {
                 if is_full(&page, found_bytes) {
                     break;
                 }
-                page.to.insert(*block, number + 1);
+                let (block, epoch, previous_epoch) = (*block, record.epoch, page.to[&*block].epoch);
+                page.to.insert(block, Position { next: number + 1, epoch });
                 if passes && self.wants(&event) {
-                    let found =
-                        Found { block: *block, number, at: record.at, run: record.run.clone(), event };
+                    let (at, run) = (record.at, record.run.clone());
+                    let found = Found { block, number, epoch, previous_epoch, at, run, event };
                     found_bytes += codec::size(&found);
                     page.events.push(found);
                 }
@@ -163,14 +210,17 @@ impl Query {
         }
     }
 
-    /// One page of the parts of all shards.
-    pub fn merge(&self, parts: Vec<Page>) -> Page {
+    /// One page of the parts of all shards. Only all of them together tell whether a cursor's epochs are the log's.
+    pub fn merge(&self, parts: Vec<Page>) -> Result<Page, Reject> {
         let mut page = Page { is_caught_up: true, ..Page::default() };
         for part in parts {
             page.from.extend(part.from);
             page.to.extend(part.to);
             page.events.extend(part.events);
             page.is_caught_up &= part.is_caught_up;
+        }
+        if matches!(&self.start, Start::At(cursor) if *cursor != Cursor::of(&page.from)) {
+            return Err(rolled_back());
         }
         page.events.sort_by_key(|found| (found.at, found.block, found.number));
         let mut bytes = 0;
@@ -180,10 +230,32 @@ impl Query {
         });
         let kept = fitting.count().max(1).min(page.events.len());
         for left in page.events.drain(kept..).rev() {
-            page.to.insert(left.block, left.number);
+            page.to.insert(left.block, left.before());
             page.is_caught_up = false;
         }
-        page
+        Ok(page)
+    }
+}
+
+/// A record that waits for its turn in a page.
+struct Waiting {
+    /// The number of its last event.
+    last: u64,
+    at: Time,
+    held: Option<Record>,
+}
+
+impl Waiting {
+    fn of(last: u64, record: Record) -> Waiting {
+        Waiting { last, at: record.at, held: (codec::size(&record) <= HELD_ROW_BYTES_MAX).then_some(record) }
+    }
+}
+
+impl Record {
+    /// The epoch of the event before `number`. None if this record, which ends with `last`, begins after it.
+    fn epoch_before(&self, last: u64, number: u64) -> Option<u64> {
+        let skipped = number.checked_sub(last + 1 - self.events.len() as u64)?;
+        Some(if skipped == 0 { self.previous_epoch } else { self.epoch })
     }
 }
 
@@ -229,6 +301,15 @@ fn records<'a, S: Stored>(
     rows.into_iter().flatten().map(|(key, bytes)| {
         Ok((u64::from_be_bytes(*key.last_chunk().ok_or(CodecError::Short)?), Record::decode(&bytes)?))
     })
+}
+
+fn rolled_back() -> Reject {
+    Reject::FailedPrecondition(
+        "the event log was rolled back, as by a start from an older copy of a data directory, and has lost events \
+         that this cursor has passed: read again from `earliest`, without the old cursor file, and skip the event ids \
+         that you have"
+            .into(),
+    )
 }
 
 fn is_off() -> Reject {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use expect_test::expect;
 
 use super::{
-    read::{Found, Page, Query, Start, heads},
+    read::{Cursor, Found, Page, Query, Start, heads},
     *,
 };
 use crate::{
@@ -36,6 +36,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const SHARDS: usize = 4;
 
 /// A replica that applies the story's entries one by one.
+#[derive(Clone)]
 struct Replica {
     tables: MemoryTables,
     entries: std::vec::IntoIter<Vec<u8>>,
@@ -93,12 +94,16 @@ impl Replica {
         let (filter, blocks) = (Filter::parse(filter, &BTreeMap::new()).unwrap(), blocks());
         let parts =
             blocks.chunks(blocks.len() / SHARDS).map(|of| query.read(&self.tables, of, SHARDS, &filter));
-        Ok(query.merge(parts.collect::<Result<_, _>>()?))
+        query.merge(parts.collect::<Result<_, _>>()?)
     }
 
     fn rows(&self) -> usize {
         self.tables.rows().keys().filter(|key| key[2] == Kind::EventLog as u8).count()
     }
+}
+
+fn after(page: &Page) -> Start {
+    Start::At(Cursor::of(&page.to))
 }
 
 fn shown(events: &[Found]) -> String {
@@ -145,13 +150,13 @@ fn the_log_has_starts_ends_failures_signals_and_actions() {
 fn pages_of_any_size_have_each_event_once() {
     for (events_max, filter) in [(1, ""), (2, ""), (5, ""), (1, "WorkflowType = 'Order'")] {
         let (mut replica, mut read) = (Replica::new(), Vec::new());
-        let mut start = Start::At(replica.page(Start::Latest, filter, 1).unwrap().to);
+        let mut start = after(&replica.page(Start::Latest, filter, 1).unwrap());
         loop {
             replica.apply(4);
             let page = replica.page(start, filter, events_max).unwrap();
             assert!(page.events.len() <= events_max);
+            start = after(&page);
             read.extend(page.events);
-            start = Start::At(page.to);
             if page.is_caught_up && replica.entries.len() == 0 {
                 break;
             }
@@ -164,9 +169,9 @@ fn pages_of_any_size_have_each_event_once() {
 #[test]
 fn only_a_cursor_that_has_missed_an_event_is_too_old() {
     let mut replica = Replica::new();
-    let behind = Start::At(replica.page(Start::Latest, "", 1).unwrap().to);
+    let behind = after(&replica.page(Start::Latest, "", 1).unwrap());
     replica.apply(1);
-    let (level, then) = (Start::At(replica.page(Start::Latest, "", 1).unwrap().to), replica.now);
+    let (level, then) = (after(&replica.page(Start::Latest, "", 1).unwrap()), replica.now);
     replica.apply(usize::MAX);
     let all = replica.page(behind.clone(), "", 100).unwrap().events;
     replica.expire(then + HOUR);
@@ -185,7 +190,7 @@ fn large_events_and_runs_with_a_division_are_read_too() {
     let run = Row { search_attributes, ..Row::default() };
     let events = vec![Logged::History { event_type: 1, bytes: vec![7; 100_000].into() }; 2];
     let mut head = Head::load(&replica.tables, 0, "ns").unwrap();
-    head.append(&mut replica.tables, 0, Record { at: Time(1), run, events: events.clone() });
+    head.append(&mut replica.tables, 0, Time(1), run, events.clone());
     let found = replica.page(Start::Earliest, "", 100).unwrap().events;
     assert_eq!(found.into_iter().map(|found| found.event).collect::<Vec<_>>(), events);
 }
@@ -194,7 +199,7 @@ fn large_events_and_runs_with_a_division_are_read_too() {
 fn a_log_that_was_off_says_so() {
     let mut replica = Replica::new();
     replica.apply(1);
-    let level = Start::At(replica.page(Start::Latest, "", 1).unwrap().to);
+    let level = after(&replica.page(Start::Latest, "", 1).unwrap());
     replica.retain("ns", 2 * HOUR);
     assert!(replica.page(level.clone(), "", 1).is_ok(), "another retention is no gap");
     replica.retain("ns", Duration::ZERO);
@@ -207,4 +212,36 @@ fn a_log_that_was_off_says_so() {
     assert_eq!(replica.page(Start::Earliest, "", 1).unwrap().events, []);
     replica.expire(replica.now);
     assert_eq!(replica.rows(), 0);
+}
+
+#[test]
+fn after_a_rollback_only_cursors_that_have_passed_lost_events_are_rejected() {
+    let mut lost = Replica::new();
+    lost.apply(1);
+    let mut copy = lost.clone();
+    lost.apply(usize::MAX);
+    let kept = after(&lost.page(Start::Earliest, "", 1).unwrap());
+    let old = lost.page(Start::Earliest, "", 100).unwrap().events;
+    let passed: Vec<Start> = (2..=old.len())
+        .map(|events| after(&lost.page(Start::Earliest, "", SHARDS * events).unwrap()))
+        .collect();
+    let are_rejected = |copy: &Replica| {
+        let pages = passed.iter().map(|cursor| copy.page(cursor.clone(), "", 100));
+        pages.map(Result::err).all(|reject| matches!(reject, Some(Reject::FailedPrecondition(_))))
+    };
+    assert!(are_rejected(&copy), "the log is shorter");
+    // The same requests come again, a nanosecond later.
+    copy.now = copy.now + Duration::from_nanos(1);
+    copy.apply(usize::MAX);
+    assert!(are_rejected(&copy), "the log has grown past them");
+    let new = copy.page(Start::Earliest, "", 100).unwrap().events;
+    assert_eq!(copy.page(kept, "", 100).unwrap().events, new[1..]);
+    assert_eq!(new[0], old[0]);
+    for (old, new) in old.iter().zip(&new).skip(1) {
+        assert!(old.number == new.number && old.epoch != new.epoch, "{old:?} and {new:?}");
+    }
+    let (at_end, lost_end) = [&copy, &lost].map(|it| after(&it.page(Start::Latest, "", 1).unwrap())).into();
+    copy.expire(copy.now + HOUR);
+    assert!(copy.page(at_end, "", 1).is_ok(), "an epoch outlives its events");
+    assert!(matches!(copy.page(lost_end, "", 1), Err(Reject::FailedPrecondition(_))));
 }
