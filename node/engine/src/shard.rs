@@ -264,7 +264,7 @@ pub struct Shard {
     kinds: Kinds,
     proposer: Proposer,
     held_back: HeldBack,
-    /// Tasks that were held back and whose time has come. Each costs a read of its run.
+    /// Tasks that were held back and whose time has come. Each costs a read.
     released: VecDeque<Owner>,
     takeover: Takeover,
     /// Slots whose sleeping runs a new leader has not looked at yet, and the wake-up to go on with.
@@ -396,7 +396,7 @@ impl Shard {
         for owner in self.released.drain(..self.released.len().min(RELEASED_PER_TURN_MAX)) {
             match owner {
                 Owner::Workflow(run) => {
-                    self.kinds.workflows.release(now, &run.workflow, &run.run_id, world, proposer);
+                    self.kinds.workflows.release_run(now, &run, world, proposer);
                 }
                 Owner::Activity(run) => {
                     let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };

@@ -12,6 +12,7 @@ use crate::{
         planted::{self, Bug},
         time::{Time, set_duration},
     },
+    deployment::Placement,
     runs::{
         decide::{update, workflow_task},
         execution::{Activity, Execution, Externals},
@@ -207,23 +208,75 @@ pub fn is_worked_on(execution: &Execution, now: Time, is_left: impl Fn(&Activity
         || execution.hands_out() && (execution.tasks.owed.is_some() || !execution.updates.admitted.is_empty())
 }
 
-/// What the row of a run that owes something says of it, so that a new leader need not look at each that waits for the
-/// same workers.
+/// The row of a run that has something pending. With it a new leader offers the run's tasks without reading its state,
+/// which holds payloads.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OwedRow {
-    /// All that is owed, if that is one workflow task on the run's own queue.
-    pub only: Option<OwedTask>,
+    /// All that is pending, if that is a few tasks. Empty if the state has to be read.
+    pub tasks: Vec<OwedTask>,
+    /// When the state has to be read at the latest, if there are tasks.
+    pub wake_at: Option<Time>,
 }
 
+/// All that a queue needs to know of a task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OwedTask {
     pub queue: String,
     pub priority_key: i32,
     pub since: Time,
+    pub scheduled_event_id: i64,
+    pub attempt: i32,
+    /// None for a workflow task.
+    pub activity_stamp: Option<u32>,
+    pub fairness: Fairness,
+    pub placement: Placement,
 }
 
 const OWED_ROW_KIND: u8 = b'o';
 const OWED_ROW_VERSION: u8 = 1;
+/// The row is made anew with each change of its run, so it lists the tasks only of runs with few activities.
+const OWED_ROW_ACTIVITIES_MAX: usize = 8;
+
+/// Where a task of a run may go, if it waits at this queue.
+pub fn placement(execution: &Execution, queue: &str) -> Placement {
+    let normal_queue = if queue == execution.task_queue() { "" } else { execution.task_queue() };
+    execution.versioning.placement(normal_queue, !execution.has_completed_task())
+}
+
+impl OwedTask {
+    fn of(execution: &Execution, todo: Todo<'_>) -> Option<OwedTask> {
+        let task = |queue: &str, since, scheduled_event_id, attempt, priority_key, fairness| OwedTask {
+            queue: queue.to_owned(),
+            priority_key,
+            since,
+            scheduled_event_id,
+            attempt,
+            activity_stamp: None,
+            fairness,
+            placement: placement(execution, queue),
+        };
+        match todo {
+            Todo::WorkflowTask { queue, scheduled_event_id: id, attempt, scheduled_time, .. } => {
+                let priority = execution.start.priority.as_ref();
+                let key = priority.map_or(0, |priority| priority.priority_key);
+                Some(task(queue, scheduled_time, id, attempt, key, Fairness::of(priority)))
+            }
+            Todo::ActivityTask {
+                queue,
+                scheduled_event_id: id,
+                attempt,
+                stamp,
+                scheduled_time,
+                priority,
+                fairness,
+            } => {
+                let task = task(queue, scheduled_time, id, attempt, priority, fairness);
+                Some(OwedTask { activity_stamp: Some(stamp), ..task })
+            }
+            Todo::Wake(_) => None,
+        }
+    }
+}
 
 impl OwedRow {
     /// None if the run owes nothing.
@@ -231,19 +284,30 @@ impl OwedRow {
         if !owes(execution) {
             return None;
         }
-        let task = execution.tasks.owed.as_ref().filter(|task| {
-            task.sticky_timeout.is_none()
-                && execution.hands_out()
-                && execution.activities.is_empty()
-                && execution.updates.admitted.is_empty()
-                && messages(execution).is_empty()
-        });
-        let only = task.map(|task| OwedTask {
-            queue: execution.task_queue().to_owned(),
-            priority_key: execution.start.priority.as_ref().map_or(0, |priority| priority.priority_key),
-            since: execution.world_time(task.scheduled_time),
-        });
-        Some(OwedRow { only })
+        // A sticky task is about to time out, which needs the state anyway.
+        let is_listed = execution.tasks.owed.as_ref().is_none_or(|task| task.sticky_timeout.is_none())
+            && execution.activities.len() <= OWED_ROW_ACTIVITIES_MAX
+            && execution.updates.admitted.is_empty()
+            && messages(execution).is_empty();
+        if !is_listed {
+            return Some(OwedRow::default());
+        }
+        let volatile = Volatile::default();
+        let tasks = tasks(execution, &volatile, Time::NEVER).into_iter();
+        let tasks = tasks.filter_map(|todo| OwedTask::of(execution, todo)).collect();
+        Some(OwedRow { tasks, wake_at: wake_at(execution) })
+    }
+
+    /// The run's only pending task, if that is a workflow task.
+    pub fn only_workflow_task(&self) -> Option<&OwedTask> {
+        self.tasks.first().filter(|task| self.tasks.len() == 1 && task.activity_stamp.is_none())
+    }
+
+    /// Whether offering these tasks is all that has to be done for the run now.
+    pub fn suffices(&self, now: Time) -> bool {
+        !self.tasks.is_empty()
+            && self.tasks.iter().all(|task| task.since <= now)
+            && self.wake_at.is_none_or(|at| at > now)
     }
 
     pub fn encode(&self) -> Vec<u8> {

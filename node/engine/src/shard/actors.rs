@@ -392,6 +392,19 @@ impl<A: Actor> Actors<A> {
         self.touch(now, key, proposer);
     }
 
+    /// Whether it is active or parked.
+    pub(super) fn knows(&self, key: &A::Key) -> bool {
+        self.active.contains_key(key) || self.parked.contains_key(key)
+    }
+
+    /// Parks one that was never active, with the offers of a run and the time of that run's wake-up row.
+    pub(super) fn park(&mut self, key: A::Key, run_id: Arc<str>, outgoing: Outgoing, row: Option<Time>) {
+        let wake = outgoing.again_at().into_iter().chain(row).min();
+        self.wakes.extend(wake.map(|at| (at, key.clone())));
+        let runs = vec![(run_id, outgoing.park().unwrap_or_default())];
+        self.parked.insert(key, Asleep { runs, due: row, row, wake });
+    }
+
     /// Slots with rows that wake something.
     pub(super) fn sleeping_slots(&self) -> impl Iterator<Item = u16> {
         self.sleeping.keys().copied()

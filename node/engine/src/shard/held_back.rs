@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn what_a_full_queue_was_not_told_of_waits_like_the_others() {
         let (mut held, mut now, mut offered) = (HeldBack::default(), Time(0), 0);
-        let task = OwedTask { queue: "full".to_owned(), priority_key: 0, since: now };
+        let task = OwedTask { queue: "full".to_owned(), since: now, ..OwedTask::default() };
         for number in 0..5_000 {
             held.add_untold(now, WorkflowKey::new("namespace", &number.to_string()).run("run"), &task);
         }

@@ -461,6 +461,31 @@ fn a_new_leader_serves_calls_before_it_has_offered_all_tasks() {
     assert_eq!(turns, [64, 64, 64, 64, 44]);
 }
 
+/// A state holds payloads. It is read only to activate its workflow.
+#[test]
+fn a_new_leader_offers_pending_tasks_without_reading_a_state() {
+    const WORKFLOWS: usize = 100;
+    let mut story = Story::new(Limits::default());
+    tell_each(&mut story, WORKFLOWS, &["start ID"]);
+    tell_each(&mut story, 5, &["take ID", "finish ID activity=a activity=b"]);
+    let (mut shard, mut now) =
+        (Shard::new((0..SLOTS).collect()), story.waits_since("order-9").expect("a task"));
+    now = now + Duration::from_secs(1);
+    shard.handle(now, Input::Lead { term: 2, seed: 7 }, &story.tables);
+    let mut offered = std::collections::BTreeSet::new();
+    for _ in 0..5 {
+        while shard.wake_at().is_some_and(|at| at <= now) {
+            shard.end_turn(now, &story.tables);
+            assert_eq!(shard.actors(), 0);
+            while let Some(Output::Offer(offer)) = shard.poll() {
+                offered.insert((offer.run, offer.task));
+            }
+        }
+        now = now + Duration::from_secs(1);
+    }
+    assert_eq!(offered.len(), WORKFLOWS + 5);
+}
+
 /// Else a queue without workers would fill the memory with workflows that have long been gone.
 #[test]
 fn who_owes_nothing_any_more_is_not_held_back() {
@@ -604,12 +629,12 @@ fn what_a_workflow_writes() {
         before = now;
     }
     expect![[r#"
-        start order-1                     7 rows, 1373 bytes,  0 removed
+        start order-1                     7 rows, 1425 bytes,  0 removed
         signal order-1 name=paid          2 rows,  697 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    4 rows, 1453 bytes,  0 removed
+        finish order-1 activity=charge    4 rows, 1530 bytes,  0 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
-        complete-activity order-1 charge ok  3 rows,  959 bytes,  0 removed
+        complete-activity order-1 charge ok  3 rows, 1011 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
         finish order-1 complete=done      6 rows, 1436 bytes,  4 removed
         delete order-1                    0 rows,    0 bytes, 11 removed

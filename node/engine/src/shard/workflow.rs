@@ -34,7 +34,7 @@ use crate::{
         reply::{Reply, StateReply},
         request::{Request, Until},
         set_back,
-        todo::{self, OwedRow, Todo},
+        todo::{self, OwedRow, OwedTask, Todo},
         versioning::Versioning,
         volatile::{QUERY_PATIENCE, QueryState, Volatile},
     },
@@ -120,19 +120,15 @@ impl Run {
         let mut offers = Vec::new();
         for Owed { task, queue, scheduled_time, priority, fairness, deadline } in owed {
             let execution = &self.execution;
-            offers.extend(self.outgoing.offer(task, now, |task| {
-                let is_elsewhere = queue != execution.task_queue();
-                let normal_queue = if is_elsewhere { execution.task_queue() } else { "" };
-                Offer {
-                    run: key.clone(),
-                    queue: queue.to_owned(),
-                    task,
-                    scheduled_time,
-                    priority,
-                    fairness,
-                    placement: execution.versioning.placement(normal_queue, !execution.has_completed_task()),
-                    deadline,
-                }
+            offers.extend(self.outgoing.offer(task, now, |task| Offer {
+                run: key.clone(),
+                queue: queue.to_owned(),
+                task,
+                scheduled_time,
+                priority,
+                fairness,
+                placement: todo::placement(execution, queue),
+                deadline,
             }));
         }
         offers
@@ -338,8 +334,8 @@ impl Actor for Workflow {
 }
 
 impl Actors<Workflow> {
-    /// Looks at a page of the runs that owe tasks; calls are served between two pages. Once a queue has been told of
-    /// many, the others are held back, and their runs not even read.
+    /// Looks at a page of the runs that owe tasks; calls are served between two pages. Tasks are offered from their
+    /// rows where these suffice. Once a queue has been told of many, the others are held back.
     pub(super) fn take_over_page(
         &mut self,
         now: Time,
@@ -357,16 +353,19 @@ impl Actors<Workflow> {
             for (row, owed) in &page {
                 let Some(run) = rows::parse_run_row(row) else { continue };
                 takeover.last = Some(run.clone());
-                if let Some(task) = OwedRow::decode(owed).ok().and_then(|owed| owed.only) {
+                let owed = OwedRow::decode(owed).unwrap_or_default();
+                if let Some(task) = owed.only_workflow_task() {
                     let told = takeover.told.entry(task.queue.clone()).or_default();
                     *told += 1;
                     if *told > TOLD_AT_ONCE_MAX {
-                        held_back.add_untold(now, run, &task);
+                        held_back.add_untold(now, run, task);
                         continue;
                     }
                 }
                 // An earlier run of a chain may still owe a message.
-                self.take_over(now, &run.workflow, &run.run_id, world, proposer);
+                if !self.offer_from_row(now, &run, owed, proposer) {
+                    self.take_over(now, &run.workflow, &run.run_id, world, proposer);
+                }
             }
             budget -= page.len();
             if budget > 0 {
@@ -374,6 +373,36 @@ impl Actors<Workflow> {
                 takeover.last = None;
             }
         }
+    }
+
+    /// Offers the tasks of a run that were held back.
+    pub(super) fn release_run(
+        &mut self,
+        now: Time,
+        run: &RunKey,
+        world: &dyn World,
+        proposer: &mut Proposer,
+    ) {
+        let owed = world.row(&rows::run_row(Kind::Owed, run)).and_then(|row| OwedRow::decode(&row).ok());
+        if !self.offer_from_row(now, run, owed.unwrap_or_default(), proposer) {
+            self.release(now, &run.workflow, &run.run_id, world, proposer);
+        }
+    }
+
+    /// Offers the tasks of a run without reading its state. False if that is needed, or the leader knows more than
+    /// the row.
+    fn offer_from_row(&mut self, now: Time, run: &RunKey, owed: OwedRow, proposer: &mut Proposer) -> bool {
+        if !owed.suffices(now) || self.knows(&run.workflow) {
+            return false;
+        }
+        let mut outgoing = Outgoing::default();
+        for offer in owed.tasks.into_iter().map(|task| offer_of(run, task)) {
+            if let Some(offer) = outgoing.offer(offer.task.clone(), now, |_| offer) {
+                proposer.say(Output::Offer(offer));
+            }
+        }
+        self.park(run.workflow.clone(), run.run_id.clone(), outgoing, owed.wake_at);
+        true
     }
 
     /// Wakes sleeping runs whose wake-up was written down later than it is now: a clock was set back, and they would
@@ -429,6 +458,16 @@ impl Takeover {
     pub(super) fn is_done(&self) -> bool {
         self.slots.is_empty()
     }
+}
+
+fn offer_of(run: &RunKey, owed: OwedTask) -> Offer {
+    let OwedTask { queue, scheduled_event_id, attempt, fairness, placement, .. } = owed;
+    let task = match owed.activity_stamp {
+        Some(stamp) => OfferedTask::Activity { scheduled_event_id, attempt, stamp },
+        None => OfferedTask::Workflow { scheduled_event_id, attempt, sticky: false, stamp: 0 },
+    };
+    let (scheduled_time, priority) = (owed.since, owed.priority_key);
+    Offer { run: run.clone(), queue, task, scheduled_time, priority, placement, fairness, deadline: None }
 }
 
 fn tickets(runs: &BTreeMap<Arc<str>, Box<Run>>) -> impl Iterator<Item = &Ticket> {
