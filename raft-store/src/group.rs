@@ -134,20 +134,27 @@ impl LogStore {
 
     /// Copies entries forward that are in an old segment, a piece at a time. False when there are none left.
     ///
-    /// The group is locked meanwhile, so that nothing is copied behind its own truncation.
+    /// The group is locked while the copies are queued, so that nothing is copied behind its own truncation, but not
+    /// while they are read: Raft needs the lock to answer heartbeats.
     pub(crate) fn move_from(&self, segment: u64) -> Result<bool, Error> {
-        let log = self.lock();
-        let mut records = Vec::new();
         let mut bytes = 0;
-        for (index, place) in log.entries.numbered().filter(|(_, place)| place.segment == segment) {
-            records.push((index, self.wal.read(&place, place.bytes as usize)?));
+        let mut fits = |place: &Place| {
+            let before = bytes;
             bytes += u64::from(place.bytes);
-            if bytes >= READ_BYTES_MAX {
-                break;
-            }
-        }
-        if records.is_empty() {
+            before < READ_BYTES_MAX
+        };
+        let is_old = |(_, place): &(u64, Place)| place.segment == segment;
+        let places: Vec<_> =
+            self.lock().entries.numbered().filter(is_old).take_while(|(_, place)| fits(place)).collect();
+        if places.is_empty() {
             return Ok(false);
+        }
+        let read = |(index, place): (u64, Place)| Ok((index, self.wal.read(&place, place.bytes as usize)?));
+        let mut records = places.into_iter().map(read).collect::<Result<Vec<_>, Error>>()?;
+        let mut log = self.lock();
+        records.retain(|(index, _)| log.entries.slot(*index).is_some_and(|place| place.segment == segment));
+        if records.is_empty() {
+            return Ok(true);
         }
         let mut moved = Vec::with_capacity(records.len());
         let mut batch = self.wal.batch();

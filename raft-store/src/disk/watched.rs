@@ -3,6 +3,9 @@
 //! A network volume that stalls fails nothing: a write or a sync simply does not return, for seconds or for ever,
 //! and whoever waits for it can't say so. So each operation on the files and on the durable table is noted while it
 //! is under way, and anybody may ask since when the oldest of them has been.
+//!
+//! Async tasks read rows and entries where they need them. Every such read passes through here, and first hands the
+//! other tasks of its worker thread to another thread. So no heartbeat or vote waits for a read.
 
 use std::{
     collections::BTreeMap,
@@ -12,6 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{Disk, DiskFile, Lock};
 use crate::{
@@ -73,6 +77,14 @@ impl Waits {
         let number = operations.begun;
         operations.under_way.insert(number, (kind, folder.clone(), since));
         Noted { waits: self, number }
+    }
+}
+
+/// Runs a read that may block, without holding up the other tasks of a multi-threaded runtime.
+fn blocking<T>(read: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(read),
+        _ => read(),
     }
 }
 
@@ -153,7 +165,7 @@ impl DiskFile for WatchedFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let _noted = self.waits.note("a read", &self.folder);
-        self.file.read_at(offset, buffer)
+        blocking(|| self.file.read_at(offset, buffer))
     }
 
     fn evict(&self, offset: u64, bytes: u64) {
@@ -191,7 +203,7 @@ impl WatchedTable {
 impl OrderedTable for WatchedTable {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let _noted = self.waits.note("a read", &self.folder);
-        self.table.get(key)
+        blocking(|| self.table.get(key))
     }
 
     fn range(
@@ -202,7 +214,7 @@ impl OrderedTable for WatchedTable {
         backward: bool,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
         let _noted = self.waits.note("a read", &self.folder);
-        self.table.range(from, to, most, backward)
+        blocking(|| self.table.range(from, to, most, backward))
     }
 
     fn write(&self, rows: &[Row]) -> Result<(), Error> {
@@ -213,5 +225,50 @@ impl OrderedTable for WatchedTable {
     fn flush(&self) -> Result<(), Error> {
         let _noted = self.waits.note("a sync", &self.folder);
         self.table.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    /// A file whose reads return when they are told to.
+    struct Slow(Mutex<mpsc::Receiver<()>>);
+
+    impl DiskFile for Slow {
+        fn read_at(&self, _: u64, _: &mut [u8]) -> io::Result<usize> {
+            let told = self.0.lock().expect("a lock").recv_timeout(Duration::from_secs(30));
+            told.map(|()| 0).map_err(io::Error::other)
+        }
+
+        fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn bytes(&self) -> io::Result<u64> {
+            Ok(0)
+        }
+
+        fn set_bytes(&self, _: u64) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_a_read_blocks() {
+        let (tell, told) = mpsc::channel();
+        let file =
+            WatchedFile { file: Arc::new(Slow(told.into())), folder: "".into(), waits: Waits::default() };
+        let reading = tokio::spawn(async move {
+            tokio::spawn(async move { tell.send(()) });
+            file.read_at(0, &mut [])
+        });
+        reading.await.expect("no panic").expect("the other task has run");
     }
 }

@@ -166,7 +166,7 @@ impl Entries {
         self.end() - self.cached.len() as u64
     }
 
-    fn slot(&mut self, index: u64) -> Option<&mut Place> {
+    pub(super) fn slot(&mut self, index: u64) -> Option<&mut Place> {
         self.places.get_mut(index.checked_sub(self.first)? as usize)
     }
 }

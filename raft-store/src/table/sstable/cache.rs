@@ -46,5 +46,9 @@ pub(super) fn block(
     block: usize,
     read: impl FnOnce() -> Result<Bytes, Error>,
 ) -> Result<Bytes, Error> {
-    BLOCKS.get_or_insert_with(&(table, block), read)
+    // Two readers may both miss. If one waited for the other, it would block a worker of the runtime.
+    if let Some(found) = BLOCKS.get(&(table, block)) {
+        return Ok(found);
+    }
+    read().inspect(|rows| BLOCKS.insert((table, block), rows.clone()))
 }
