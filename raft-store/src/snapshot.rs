@@ -1,14 +1,20 @@
 //! Snapshots of a group: its rows at one applied index, as a [sorted table](crate::table::sstable).
 //!
-//! The tables themselves are what a snapshot would be, so "building" one only makes them durable. Rows are
-//! written to a file when a member needs them: from a view that is pinned, while applies go on. The file that
-//! arrives there is checked as a whole, and then it is that member's table for the group: laid over all others, and
+//! The tables themselves are what a snapshot would be, so "building" one only makes them durable. When a member
+//! needs the rows, they are streamed from a view that is pinned, while applies go on. The receiver verifies each chunk
+//! and writes its rows into an SSTable, which then is that member's table for the group: laid over all others, and
 //! clearing what they had. So all of it is installed or nothing, and no row is written again.
+//!
+//! ```text
+//! chunk    crc32c of the rest of this and all earlier chunks u32 | LZ4( ( bytes u32 | key | bytes u32 | value )* )
+//! ```
+//!
+//! The last chunk has no rows.
 
 use std::{
     fmt, io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -21,12 +27,14 @@ use crate::{
         KeyRange, Mark, Tables, View,
         checkpoint::Flusher,
         shelf::{NewFile, Shelf},
-        sstable::{About, SsTable},
+        sstable::{About, SsTable, Writer},
     },
 };
 
-/// Pieces in which a snapshot travels.
-const CHUNK_BYTES: usize = 1 << 20;
+/// A chunk ends with the row that crosses this size.
+const CHUNK_BYTES: usize = 256 << 10;
+/// A snapshot must leave this fraction of its own size free on the receiver's disk.
+const SPARE_PART: u64 = 4;
 
 /// How many snapshots went out and came in.
 #[derive(Debug, Default)]
@@ -38,7 +46,7 @@ pub(crate) struct SnapshotMetrics {
 /// A group's rows at one index.
 #[derive(Clone)]
 pub struct SnapshotData {
-    state: Arc<Mutex<SnapshotContent>>,
+    content: Arc<SnapshotContent>,
 }
 
 enum SnapshotContent {
@@ -47,15 +55,13 @@ enum SnapshotContent {
     Hollow,
     /// The rows are where they were, and stay there until this is let go.
     Pinned(Source),
-    File(Arc<NewFile>),
-    Failed(String),
+    Received(Arc<NewFile>),
 }
 
 pub(crate) struct Source {
     pub(crate) group: u64,
     pub(crate) view: View,
     pub(crate) ranges: Vec<KeyRange>,
-    pub(crate) shelf: Arc<Shelf>,
     pub(crate) metrics: Arc<SnapshotMetrics>,
 }
 
@@ -71,133 +77,150 @@ impl SnapshotData {
     }
 
     pub(crate) fn is_hollow(&self) -> bool {
-        matches!(*self.lock(), SnapshotContent::Hollow)
+        matches!(*self.content, SnapshotContent::Hollow)
     }
 
-    pub(crate) fn pinned(source: Source) -> SnapshotData {
+    pub(crate) fn pinned(mut source: Source) -> SnapshotData {
+        source.ranges.sort_by(|one, other| one.from.cmp(&other.from));
         SnapshotData::with(SnapshotContent::Pinned(source))
     }
 
-    fn with(state: SnapshotContent) -> SnapshotData {
-        SnapshotData { state: Arc::new(Mutex::new(state)) }
+    fn with(content: SnapshotContent) -> SnapshotData {
+        SnapshotData { content: Arc::new(content) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, SnapshotContent> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// An estimate of its size, without reading anything. Only rows in SSTables count.
+    pub fn estimated_bytes(&self) -> u64 {
+        let SnapshotContent::Pinned(source) = &*self.content else { return 0 };
+        source.ranges.iter().map(|range| source.view.sorted_bytes(range)).sum()
     }
 
-    /// The file's bytes in order, for sending. The first of them takes as long as the rows take to write:
-    /// read this on a thread that may block.
-    pub fn chunks(&self) -> io::Result<impl Iterator<Item = io::Result<Bytes>> + Send + use<>> {
-        if let SnapshotContent::Unreadable | SnapshotContent::Hollow = *self.lock() {
-            return Err(unreadable());
+    /// Reads the rows and passes them to `send`, a chunk at a time. Call it on a thread that may block.
+    pub fn stream(&self, mut send: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
+        let SnapshotContent::Pinned(source) = &*self.content else {
+            return Err(io::Error::other("this snapshot is not for reading"));
+        };
+        let (mut chunk, mut rows) = (Chunk::default(), 0_u64);
+        for range in &source.ranges {
+            source.view.read(range, |key, value| {
+                chunk.put(&key);
+                chunk.put(&value.to_bytes());
+                rows += 1;
+                if chunk.rows.len() >= CHUNK_BYTES { send(chunk.take()) } else { Ok(()) }
+            })?;
         }
-        let mut data = Some(self.clone());
-        let mut file: Option<Arc<NewFile>> = None;
-        let mut at = 0;
-        Ok(std::iter::from_fn(move || {
-            if let Some(data) = data.take() {
-                match data.file() {
-                    Ok(written) => file = Some(written),
-                    Err(error) => return Some(Err(error)),
-                }
-            }
-            let open = file.as_ref()?;
-            let mut chunk = vec![0; CHUNK_BYTES];
-            match open.file().read_at(at, &mut chunk) {
-                Ok(0) => None,
-                Ok(read) => {
-                    at += read as u64;
-                    chunk.truncate(read);
-                    Some(Ok(chunk.into()))
-                }
-                Err(error) => {
-                    file = None;
-                    Some(Err(error))
-                }
-            }
-        }))
+        if !chunk.rows.is_empty() {
+            send(chunk.take())?;
+        }
+        send(chunk.take())?;
+        source.metrics.written.fetch_add(1, Ordering::Relaxed);
+        tracing::info!(group = source.group, rows, "wrote a snapshot to a member that is behind");
+        Ok(())
     }
-
-    /// The rows as a file: written now, if they are not yet.
-    fn file(&self) -> io::Result<Arc<NewFile>> {
-        let mut state = self.lock();
-        let source = match std::mem::replace(&mut *state, SnapshotContent::Unreadable) {
-            SnapshotContent::Pinned(source) => source,
-            other => {
-                *state = other;
-                return match &*state {
-                    SnapshotContent::File(file) => Ok(file.clone()),
-                    SnapshotContent::Failed(why) => Err(io::Error::other(why.clone())),
-                    SnapshotContent::Unreadable | SnapshotContent::Pinned(_) | SnapshotContent::Hollow => {
-                        Err(unreadable())
-                    }
-                };
-            }
-        };
-        let written = source.write();
-        *state = match &written {
-            Ok(file) => SnapshotContent::File(file.clone()),
-            Err(error) => SnapshotContent::Failed(error.to_string()),
-        };
-        written
-    }
-}
-
-fn unreadable() -> io::Error {
-    io::Error::other("this snapshot is not for reading")
 }
 
 impl fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match &*self.lock() {
+        f.write_str(match *self.content {
             SnapshotContent::Unreadable => "SnapshotData(unreadable)",
             SnapshotContent::Hollow => "SnapshotData(hollow)",
             SnapshotContent::Pinned(_) => "SnapshotData(pinned)",
-            SnapshotContent::File(_) => "SnapshotData(file)",
-            SnapshotContent::Failed(_) => "SnapshotData(failed)",
+            SnapshotContent::Received(_) => "SnapshotData(received)",
         })
     }
 }
 
-impl Source {
-    fn write(mut self) -> io::Result<Arc<NewFile>> {
-        let file = self.shelf.new_file()?;
-        let mut writer = file.writer();
-        self.ranges.sort_by(|one, other| one.from.cmp(&other.from));
-        for range in &self.ranges {
-            self.view.read(range, |key, value| writer.put(&key, Some(&value.to_bytes()), false))?;
-        }
-        let rows = writer.finish(About::default())?.rows();
-        self.metrics.written.fetch_add(1, Ordering::Relaxed);
-        tracing::info!(group = self.group, rows, "wrote a snapshot for a member that is behind");
-        Ok(Arc::new(file))
+/// The next chunk to be sent.
+#[derive(Default)]
+struct Chunk {
+    rows: Vec<u8>,
+    crc: u32,
+}
+
+impl Chunk {
+    fn put(&mut self, field: &[u8]) {
+        self.rows.extend_from_slice(&(field.len() as u32).to_le_bytes());
+        self.rows.extend_from_slice(field);
+    }
+
+    fn take(&mut self) -> Bytes {
+        let compressed = lz4_flex::block::compress_prepend_size(&self.rows);
+        self.rows.clear();
+        self.crc = crc32c::crc32c_append(self.crc, &compressed);
+        [&self.crc.to_le_bytes()[..], &compressed].concat().into()
     }
 }
 
-/// A snapshot that is being received.
+fn take_field<'a>(rows: &mut &'a [u8]) -> io::Result<&'a [u8]> {
+    let (bytes, rest) = rows.split_first_chunk().ok_or_else(damaged)?;
+    let (field, rest) = rest.split_at_checked(u32::from_le_bytes(*bytes) as usize).ok_or_else(damaged)?;
+    *rows = rest;
+    Ok(field)
+}
+
+fn damaged() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the snapshot is damaged or incomplete")
+}
+
+/// A snapshot that is being received. Its file is synced as it grows.
 pub struct SnapshotWriter {
+    shelf: Arc<Shelf>,
     file: NewFile,
-    at: u64,
+    table: Writer,
+    crc: u32,
+    bytes: u64,
+    is_complete: bool,
 }
 
 impl SnapshotWriter {
-    pub(crate) fn new(shelf: &Shelf) -> io::Result<SnapshotWriter> {
-        Ok(SnapshotWriter { file: shelf.new_file()?, at: 0 })
+    /// Fails if the disk lacks the space for a snapshot of the expected size.
+    pub(crate) fn new(shelf: Arc<Shelf>, expected_bytes: u64) -> io::Result<SnapshotWriter> {
+        check_space(&shelf, expected_bytes.saturating_add(expected_bytes / SPARE_PART))?;
+        let file = shelf.new_file()?;
+        Ok(SnapshotWriter { shelf, table: file.writer(), file, crc: 0, bytes: 0, is_complete: false })
     }
 
+    /// Verifies the next chunk, and writes its rows.
     pub fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.file.file().write_at(self.at, chunk)?;
-        self.at += chunk.len() as u64;
+        let (crc, compressed) = chunk.split_first_chunk().ok_or_else(damaged)?;
+        self.crc = crc32c::crc32c_append(self.crc, compressed);
+        if self.crc != u32::from_le_bytes(*crc) {
+            return Err(damaged());
+        }
+        // The expected size was an estimate.
+        self.bytes += chunk.len() as u64;
+        check_space(&self.shelf, self.bytes / SPARE_PART)?;
+        let rows = lz4_flex::block::decompress_size_prepended(compressed).map_err(|_| damaged())?;
+        self.is_complete = rows.is_empty();
+        let mut rows = &rows[..];
+        while !rows.is_empty() {
+            let (key, value) = (take_field(&mut rows)?, take_field(&mut rows)?);
+            self.table.put(key, Some(value), false)?;
+        }
         Ok(())
     }
 
-    /// The whole file, checked.
+    /// The snapshot, if all of its chunks have arrived.
     pub fn finish(self) -> io::Result<SnapshotData> {
-        let table = self.file.open()?;
-        (0..table.blocks()).try_for_each(|block| table.block(block).map(drop))?;
-        Ok(SnapshotData::with(SnapshotContent::File(Arc::new(self.file))))
+        Ok(SnapshotData::with(SnapshotContent::Received(self.into_file()?)))
     }
+
+    fn into_file(self) -> io::Result<Arc<NewFile>> {
+        if !self.is_complete {
+            return Err(damaged());
+        }
+        self.table.finish(About::default())?;
+        Ok(Arc::new(self.file))
+    }
+}
+
+fn check_space(shelf: &Shelf, needed: u64) -> io::Result<()> {
+    let free = shelf.free_bytes();
+    if free < needed {
+        let why = format!("the snapshot needs {needed} bytes of free disk space, and there are {free}");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
+    Ok(())
 }
 
 pub(crate) struct Installation<'a> {
@@ -213,7 +236,7 @@ impl Installation<'_> {
     pub(crate) fn run(self, snapshot: &SnapshotData) -> Result<(), Error> {
         let failed = Error::io("a snapshot");
         let file = self.own(snapshot).map_err(failed)?;
-        check(&self.ranges, &file.open()?)?;
+        check(self.ranges.clone(), &file.open()?)?;
         let cleared = if self.tables.is_hollow(self.group) { Vec::new() } else { self.ranges };
         self.flusher.install(self.tables, &file, cleared, self.group, &self.mark)?;
         self.metrics.installed.fetch_add(u64::from(!self.mark.is_hollow), Ordering::Relaxed);
@@ -222,30 +245,32 @@ impl Installation<'_> {
 
     /// The snapshot as a file of this store.
     fn own(&self, snapshot: &SnapshotData) -> io::Result<Arc<NewFile>> {
-        if snapshot.is_hollow() {
-            let file = self.flusher.shelf.new_file()?;
-            file.writer().finish(About::default())?;
-            return Ok(Arc::new(file));
+        match &*snapshot.content {
+            SnapshotContent::Hollow => {
+                let file = self.flusher.shelf.new_file()?;
+                file.writer().finish(About::default())?;
+                Ok(Arc::new(file))
+            }
+            SnapshotContent::Received(file) if self.flusher.shelf.has(file) => Ok(file.clone()),
+            _ => {
+                let mut copy = SnapshotWriter::new(self.flusher.shelf.clone(), 0)?;
+                snapshot.stream(|chunk| copy.write(&chunk))?;
+                copy.into_file()
+            }
         }
-        let file = snapshot.file()?;
-        if self.flusher.shelf.has(&file) {
-            return Ok(file);
-        }
-        let mut copy = SnapshotWriter::new(&self.flusher.shelf)?;
-        for chunk in snapshot.chunks()? {
-            copy.write(&chunk?)?;
-        }
-        copy.finish()?.file()
     }
 }
 
-/// Whether a table has rows of one group alone.
-fn check(ranges: &[KeyRange], table: &SsTable) -> Result<(), Error> {
-    let is_own = |key: &[u8]| ranges.iter().any(|range| *range.from <= *key && *key < *range.to);
-    for block in 0..table.blocks() {
-        if !table.block(block)?.iter().all(|row| is_own(&row.key)) {
+/// Checks that a table has rows of one group alone: none before, between or after its ranges.
+fn check(mut ranges: Vec<KeyRange>, table: &SsTable) -> Result<(), Error> {
+    ranges.sort_by(|one, other| one.from.cmp(&other.from));
+    let mut from = Vec::new();
+    for own in ranges.into_iter().map(Some).chain([None]) {
+        let next = table.first_key_from(&from)?;
+        if next.is_some_and(|key| own.as_ref().is_none_or(|own| *key < *own.from)) {
             return Err(Error::Tables("a snapshot has a row of another group".to_owned()));
         }
+        from = own.map(|own| own.to).unwrap_or_default();
     }
     Ok(())
 }

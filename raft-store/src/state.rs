@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -24,6 +25,9 @@ use crate::{
     table::{Batch, Mark, Tables, checkpoint::Flusher},
     types::{Machine, Types},
 };
+
+/// A long run of applies yields so often: heartbeats run on the same threads.
+const YIELD_EVERY: Duration = Duration::from_millis(2);
 
 pub struct StateMachine {
     pub(crate) group: u64,
@@ -62,7 +66,12 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut yielded = Instant::now();
         while let Some(next) = entries.next().await {
+            if yielded.elapsed() >= YIELD_EVERY {
+                tokio::task::yield_now().await;
+                yielded = Instant::now();
+            }
             let (entry, responder) = next?;
             self.tables.room().await?;
             let log_id = entry.log_id;
@@ -126,7 +135,7 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(())
     }
 
-    /// The rows as they are now. They are written out when somebody reads them; nothing of this group is
+    /// The rows as they are now. They are read only if they are streamed; nothing of this group is
     /// applied before this returns, so they are those of one index.
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, SnapshotData>>, io::Error> {
         if self.mark.applied.is_none() {
@@ -139,7 +148,6 @@ impl RaftStateMachine<Types> for StateMachine {
             group: self.group,
             view: self.tables.pin(),
             ranges: self.machine.ranges(self.group),
-            shelf: self.flusher.shelf.clone(),
             metrics: self.metrics.clone(),
         });
         Ok(Some(SnapshotOf::<Types, _> { meta: self.meta(), snapshot }))

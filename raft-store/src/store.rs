@@ -382,9 +382,9 @@ impl Store {
         self.inner.wal.rests()
     }
 
-    /// A file to receive a snapshot into.
-    pub fn receive_snapshot(&self) -> io::Result<SnapshotWriter> {
-        SnapshotWriter::new(&self.inner.flusher.shelf)
+    /// A file to receive a snapshot into, if the disk has space for one of this size.
+    pub fn receive_snapshot(&self, expected_bytes: u64) -> io::Result<SnapshotWriter> {
+        SnapshotWriter::new(self.inner.flusher.shelf.clone(), expected_bytes)
     }
 
     pub fn metrics(&self) -> StoreMetrics {

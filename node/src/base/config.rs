@@ -139,6 +139,8 @@ pub struct Raft {
     pub snapshot_entries: u64,
     /// So many entries that are in the snapshot stay in the log for followers that are a little late.
     pub snapshot_keep_entries: u64,
+    /// The rate limit of the snapshots that a node sends.
+    pub snapshot_bytes_per_second: u64,
     /// A follower further behind than this gets a snapshot instead of entries.
     pub lag_entries_max: u64,
     /// How often a node looks whether it leads shards that another should lead. 0 never.
@@ -284,6 +286,7 @@ impl Default for Raft {
             append_bytes_max: 4 << 20,
             snapshot_entries: 20_000,
             snapshot_keep_entries: 5_000,
+            snapshot_bytes_per_second: 100 << 20,
             lag_entries_max: 40_000,
             balance_ms: 2_000,
             compare_ms: 60_000,
@@ -351,6 +354,11 @@ impl Config {
             raft.lag_entries_max > raft.snapshot_entries,
             "raft.lag_entries_max",
             "must exceed snapshot_entries, or a snapshot cannot bring a follower close enough",
+        )?;
+        require(
+            raft.snapshot_bytes_per_second >= 1 << 20,
+            "raft.snapshot_bytes_per_second",
+            "must be at least 1 MiB",
         )?;
         require(self.store.segment_bytes >= 1 << 20, "store.segment_bytes", "must be at least 1 MiB")?;
         require(

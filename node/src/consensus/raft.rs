@@ -62,6 +62,7 @@ pub(crate) use group::Raft;
 pub struct Groups {
     inner: Arc<Vec<Group>>,
     store: Arc<Store>,
+    transfers: Arc<snapshot::Transfers>,
     /// Messages of other nodes are no longer handed to the groups.
     closed: Arc<AtomicBool>,
     /// How far this member is, while it is recovering.
@@ -111,9 +112,10 @@ impl Groups {
         let opened = opened.collect::<Result<Vec<_>, Error>>()?;
         // Each applies what its tables lack, which is the long part of a start: on all processors.
         let mut starting = Vec::new();
+        let transfers = Arc::new(snapshot::Transfers::new(config.snapshot_bytes_per_second));
         for (group, (log, state)) in opened {
             let log = bounded::Bounded { log, bytes_max: config.append_bytes_max as usize };
-            let network = network::Network::new(group, peers.clone());
+            let network = network::Network::new(group, peers.clone(), log.clone(), transfers.clone());
             starting.push(tokio::spawn(Raft::new(me, library.clone(), network, log, state)));
         }
         let mut groups = Vec::new();
@@ -126,11 +128,13 @@ impl Groups {
         let groups = Self {
             inner: Arc::new(groups),
             store: store.clone(),
+            transfers: transfers.clone(),
             closed: Arc::default(),
             recovering: watch::Sender::new(None),
         };
         let (all, weak_store) = (Arc::downgrade(&groups.inner), Arc::downgrade(store));
-        tokio::spawn(purge::purge(all, weak_store, config.snapshot_keep_entries));
+        transfers.attach(all.clone());
+        tokio::spawn(purge::purge(all, weak_store, transfers, config.snapshot_keep_entries));
         groups.report(metrics);
         Ok(groups)
     }
@@ -261,7 +265,6 @@ fn library_config(config: &config::Raft) -> Result<openraft::Config, Error> {
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(config.snapshot_entries),
         // What leaves the log is decided in `purge`.
         max_in_snapshot_log_to_keep: u64::MAX,
-        install_snapshot_timeout: snapshot::TIMEOUT.as_millis() as u64,
         // A node that was cut off asks before it raises the term, and disturbs nobody.
         enable_pre_vote: Some(true),
         // A leader that starts again must be elected again: what it had applied may not have reached

@@ -2,6 +2,7 @@
 
 mod harness;
 mod recovery;
+mod snapshots;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

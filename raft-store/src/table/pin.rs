@@ -91,6 +91,11 @@ impl View {
         self.marks.get(&group).filter(|mark| !mark.is_hollow).and_then(Mark::index)
     }
 
+    /// The size of a range in the SSTables, roughly.
+    pub(crate) fn sorted_bytes(&self, range: &KeyRange) -> u64 {
+        self.sorted.iter().map(|table| table.bytes_of(range)).sum()
+    }
+
     /// Gives all rows of a range to `row`, in order.
     pub fn read<E: From<Error>>(
         &self,
@@ -106,6 +111,8 @@ impl View {
             left.advance(next);
             for (key, value) in rows {
                 row(key, value)?;
+                // A rate-limited reader of large rows is not idle.
+                self.still_holds()?;
             }
         }
         Ok(())

@@ -40,10 +40,6 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
-    pub(crate) fn file(&self) -> &Arc<dyn DiskFile> {
-        &self.file
-    }
-
     pub(crate) fn writer(&self) -> Writer {
         Writer::new(self.name.clone(), self.file.clone())
     }

@@ -256,6 +256,22 @@ impl SsTable {
         self.index.offsets[block]
     }
 
+    /// The size of the blocks that may have rows of a range.
+    pub(super) fn bytes_of(&self, range: &KeyRange) -> u64 {
+        let blocks = self.block_of(&range.from).zip(self.block_of(&range.to));
+        blocks.map_or(0, |(first, last)| self.block_offset(last + 1) - self.block_offset(first))
+    }
+
+    /// The first key that is not less than `from`.
+    pub(crate) fn first_key_from(&self, from: &[u8]) -> Result<Option<Bytes>, Error> {
+        for block in self.block_of(from).unwrap_or_default()..self.blocks() {
+            if let Some(row) = self.block(block)?.into_iter().find(|row| *row.key >= *from) {
+                return Ok(Some(row.key));
+            }
+        }
+        Ok(None)
+    }
+
     fn block_of(&self, key: &[u8]) -> Option<usize> {
         last_at(self.index.blocks(), key, |block| self.index.key(block))
     }
@@ -374,6 +390,7 @@ pub(crate) struct Writer {
     synced_to: u64,
     block: Vec<u8>,
     last_key: Option<Vec<u8>>,
+    is_last_large: bool,
     hashes: Hashes,
     filter_from: usize,
     rows: u64,
@@ -393,6 +410,7 @@ impl Writer {
             synced_to: 0,
             block: Vec::with_capacity(BLOCK_BYTES),
             last_key: None,
+            is_last_large: false,
             hashes: Hashes::default(),
             filter_from: 0,
             rows: 0,
@@ -404,13 +422,23 @@ impl Writer {
 
     /// The next row; keys come in order. `is_new`: no older table has it.
     pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>, is_new: bool) -> Result<(), Error> {
+        // A large row has a block of its own, which ends right after its key. So it is not read by scans of its small
+        // neighbours, nor of the empty ranges around them.
+        let is_large = value.is_some_and(|value| value.len() >= BLOCK_BYTES);
+        let follows_large = std::mem::replace(&mut self.is_last_large, is_large);
+        if is_large && !self.block.is_empty() {
+            self.end_block()?;
+        }
         let last_key = self.last_key.get_or_insert_default();
         if self.rows > 0 && key <= &last_key[..] {
             return Err(damaged(&self.name, "rows come out of order"));
         }
         if self.block.is_empty() {
-            let begin = if self.index.blocks() == 0 { &[] } else { separator(last_key, key) };
-            self.index.keys.extend_from_slice(begin);
+            if follows_large && !is_large {
+                self.index.keys.extend(last_key.iter().chain(&[0]));
+            } else if self.index.blocks() > 0 {
+                self.index.keys.extend_from_slice(separator(last_key, key));
+            }
             self.index.key_ends.push(self.index.keys.len() as u32);
         }
         let what = value.map_or(0, |value| ((value.len() + 1) << 1) | usize::from(is_new));
@@ -659,6 +687,19 @@ mod tests {
                 assert_eq!(found, expected, "{from} to {to}, backward: {backward}");
             }
         }
+    }
+
+    #[test]
+    fn small_rows_are_read_without_their_large_neighbours() {
+        let disk = SimDisk::new(1);
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        for (key, bytes) in [(b"a", BLOCK_BYTES), (b"b", 1), (b"c", 1), (b"d", BLOCK_BYTES)] {
+            writer.put(key, Some(&vec![0; bytes]), true).expect("it writes");
+        }
+        let table = writer.finish(about()).expect("it is whole");
+        let rows = (0..table.blocks()).map(|block| table.block(block).expect("it reads").len());
+        assert_eq!(rows.collect::<Vec<_>>(), [1, 2, 1]);
+        assert_eq!([&b"a"[..], b"a1", b"c1", b"d"].map(|key| table.block_of(key)), [0, 1, 1, 2].map(Some));
     }
 
     #[test]

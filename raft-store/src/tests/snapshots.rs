@@ -35,15 +35,45 @@ async fn snapshot(group: &mut Group) -> Snapshot {
     group.state.get_current_snapshot().await.expect("it is asked for").expect("there is one")
 }
 
+pub(super) fn chunks(snapshot: &SnapshotData) -> std::io::Result<Vec<bytes::Bytes>> {
+    let mut chunks = Vec::new();
+    snapshot.stream(|chunk| {
+        chunks.push(chunk);
+        Ok(())
+    })?;
+    Ok(chunks)
+}
+
 /// Carries a snapshot to another store, a chunk at a time.
 fn carried(snapshot: &Snapshot, to: &Store) -> std::io::Result<SnapshotData> {
-    let mut writer = to.receive_snapshot()?;
-    for chunk in snapshot.snapshot.chunks()? {
-        for piece in chunk?.chunks(1000) {
-            writer.write(piece)?;
-        }
-    }
+    let mut writer = to.receive_snapshot(snapshot.snapshot.estimated_bytes())?;
+    snapshot.snapshot.stream(|chunk| writer.write(&chunk))?;
     writer.finish()
+}
+
+#[test]
+fn the_sender_of_a_snapshot_writes_nothing() {
+    run(async {
+        let world = World::new(1);
+        let (store, mut from) = applied(&world, &payloads("new", 50)).await;
+        store.tables().checkpoint().expect("it is made");
+        let (sent, before) = (snapshot(&mut from).await, world.disk.list("sorted").expect("names"));
+        assert!(sent.snapshot.estimated_bytes() > 0);
+        let streamed = sent.snapshot.stream(|_| {
+            assert_eq!(world.disk.list("sorted")?, before);
+            Ok(())
+        });
+        streamed.expect("it is read");
+    });
+}
+
+#[test]
+fn a_snapshot_that_would_fill_the_disk_is_rejected() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let options = crate::Options { unsafe_tables: true, ..super::support::options() };
+    let store = Store::open(directory.path(), options).expect("it opens");
+    let rejected = store.receive_snapshot(1 << 60).err().map(|error| error.kind());
+    assert_eq!(rejected, Some(std::io::ErrorKind::StorageFull));
 }
 
 #[test]
@@ -145,7 +175,7 @@ fn building_makes_the_tables_durable() {
             let mut builder = group.state.get_snapshot_builder().await;
             let built = builder.build_snapshot().await.expect("it is built");
             assert_eq!(built.meta.last_log_id, Some(log_id(1, 29)));
-            assert!(built.snapshot.chunks().is_err(), "nobody reads what was built: it is asked for");
+            assert!(chunks(&built.snapshot).is_err(), "nobody reads what was built: it is asked for");
             group.log.purge(log_id(1, 29)).await.expect("it purges");
             assert_eq!(store.metrics().checkpoints, 1);
         }
@@ -161,19 +191,19 @@ fn damage_on_the_way_is_noticed_before_anything_is_installed() {
         let (_leader, mut from) = applied(&World::new(1), &payloads("new", 50)).await;
         let (store, mut to) = applied(&World::new(2), &payloads("old", 10)).await;
         let sent = snapshot(&mut from).await;
-        let chunks: Vec<_> =
-            sent.snapshot.chunks().expect("readable").map(|chunk| chunk.expect("a chunk")).collect();
-        let bytes = chunks.concat();
-        for at in (0..bytes.len()).step_by(997) {
-            let mut writer = store.receive_snapshot().expect("a file");
-            let mut damaged = bytes.clone();
+        let whole = chunks(&sent.snapshot).expect("readable");
+        let arrives = |chunks: &[bytes::Bytes]| {
+            let mut writer = store.receive_snapshot(0).expect("a file");
+            chunks.iter().try_for_each(|chunk| writer.write(chunk)).and_then(|()| writer.finish()).is_ok()
+        };
+        assert!(arrives(&whole));
+        for at in (0..whole[0].len()).step_by(97) {
+            let mut damaged = whole[0].to_vec();
             damaged[at] ^= 0x10;
-            writer.write(&damaged).expect("it writes");
-            assert!(writer.finish().is_err(), "byte {at}");
+            assert!(!arrives(&[&[damaged.into()], &whole[1..]].concat()), "byte {at}");
         }
-        let mut writer = store.receive_snapshot().expect("a file");
-        writer.write(&bytes[..bytes.len() - 1]).expect("it writes");
-        assert!(writer.finish().is_err(), "a cut end");
+        assert!(!arrives(&whole[1..]), "a lost chunk");
+        assert!(!arrives(&whole[..whole.len() - 1]), "a cut end");
         assert_eq!((to.applied().await, rows(&store, 3)), (Some(9), model(&payloads("old", 10))));
     });
 }
@@ -199,10 +229,13 @@ fn rows_of_another_group_are_refused() {
 fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
     let (new, old) = (payloads("new", 60), payloads("old", 30));
     let (mut cuts, mut olds, mut news) = (0, 0, 0);
-    for operations in 1.. {
+    // Whether an unsynced rename survives depends on the seed.
+    const SEEDS_PER_CUT: u64 = 4;
+    for seed in SEEDS_PER_CUT.. {
+        let operations = seed / SEEDS_PER_CUT;
         let is_done = run(async {
             let (_leader, mut from) = applied(&World::new(1), &new).await;
-            let world = World::new(operations);
+            let world = World::new(seed);
             {
                 let (store, mut to) = applied(&world, &old).await;
                 store.tables().checkpoint().expect("it is made");

@@ -10,7 +10,7 @@ use everlog_engine::cluster::FEATURE_LEVEL;
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
 use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use futures::stream::{BoxStream, FuturesUnordered, StreamExt as _};
 use futures::{FutureExt as _, Stream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -40,7 +40,7 @@ pub trait Inbox: Send + Sync + 'static {
         &self,
         from: u64,
         chunks: Streaming<proto::SnapshotChunk>,
-    ) -> BoxFuture<'static, Result<proto::SnapshotReply, Status>>;
+    ) -> BoxStream<'static, Result<proto::SnapshotReply, Status>>;
 
     fn span_hashes(&self, request: &proto::SpanHashesRequest) -> proto::SpanHashesReply;
 }
@@ -146,6 +146,7 @@ fn stranger(why: String) -> Status {
 #[tonic::async_trait]
 impl proto::peer_server::Peer for PeerService {
     type LinkStream = Pin<Box<dyn Stream<Item = Result<proto::LinkFrame, Status>> + Send>>;
+    type SnapshotStream = BoxStream<'static, Result<proto::SnapshotReply, Status>>;
 
     async fn link(
         &self,
@@ -165,9 +166,9 @@ impl proto::peer_server::Peer for PeerService {
     async fn snapshot(
         &self,
         request: Request<Streaming<proto::SnapshotChunk>>,
-    ) -> Result<Response<proto::SnapshotReply>, Status> {
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
         let from = check(&self.peers.inner.identity, request.metadata())?;
-        self.inbox.snapshot(from, request.into_inner()).await.map(Response::new)
+        Ok(Response::new(self.inbox.snapshot(from, request.into_inner())))
     }
 
     async fn internal(

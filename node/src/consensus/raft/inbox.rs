@@ -4,6 +4,7 @@ use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use tonic::{Status, Streaming};
 
 use super::recovery::{OTHER_TIMELINE, Trust};
@@ -32,9 +33,8 @@ impl Inbox for Groups {
         &self,
         from: u64,
         chunks: Streaming<proto::SnapshotChunk>,
-    ) -> BoxFuture<'static, Result<proto::SnapshotReply, Status>> {
-        let groups = self.clone();
-        async move { snapshot::receive(from, &groups, chunks).await }.boxed()
+    ) -> BoxStream<'static, Result<proto::SnapshotReply, Status>> {
+        snapshot::receive(from, self.clone(), chunks)
     }
 
     fn span_hashes(&self, request: &proto::SpanHashesRequest) -> proto::SpanHashesReply {

@@ -22,6 +22,8 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 
+use super::bounded::Bounded;
+use super::snapshot::Transfers;
 use super::{C, bounded, pipeline, snapshot, wire};
 use crate::consensus::peer::{Lane, LinkError, Peers, Source};
 
@@ -41,20 +43,24 @@ const BACKOFF_MS: [u64; 5] = [50, 100, 200, 400, 800];
 pub(super) struct Network {
     group: u64,
     peers: Peers,
+    log: Bounded,
+    transfers: Arc<Transfers>,
 }
 
 /// The connection of one group to one node.
 pub(super) struct Connection {
-    group: u64,
-    target: u64,
-    peers: Peers,
+    pub(super) group: u64,
+    pub(super) target: u64,
+    pub(super) peers: Peers,
+    pub(super) log: Bounded,
+    pub(super) transfers: Arc<Transfers>,
     /// Up to here the node has acknowledged entries on this connection.
     acknowledged: Arc<AtomicU64>,
 }
 
 impl Network {
-    pub(super) fn new(group: u64, peers: Peers) -> Self {
-        Self { group, peers }
+    pub(super) fn new(group: u64, peers: Peers, log: Bounded, transfers: Arc<Transfers>) -> Self {
+        Self { group, peers, log, transfers }
     }
 }
 
@@ -65,7 +71,14 @@ impl RaftNetworkFactory<C> for Network {
         if let Err(error) = self.peers.learn(target, &node.peer_address, Source::Hearsay) {
             tracing::error!(group = self.group, target, %error, "the member's address cannot be used");
         }
-        Connection { group: self.group, target, peers: self.peers.clone(), acknowledged: Arc::default() }
+        Connection {
+            group: self.group,
+            target,
+            peers: self.peers.clone(),
+            log: self.log.clone(),
+            transfers: self.transfers.clone(),
+            acknowledged: Arc::default(),
+        }
     }
 }
 
@@ -92,7 +105,7 @@ impl Connection {
         }
     }
 
-    fn append(
+    pub(super) fn append(
         &self,
         lane: Lane,
         request: AppendEntriesRequest<C>,
@@ -215,10 +228,13 @@ impl RaftNetworkV2<C> for Connection {
         vote: VoteOf<C>,
         snapshot: SnapshotOf<C, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        let (wanted, bytes) = (snapshot.meta.last_log_id, snapshot.snapshot.estimated_bytes());
+        // No view stays pinned for a receiver that may be dead or busy.
+        drop(snapshot);
         tokio::select! {
-            sent = snapshot::send(&self.peers, self.group, self.target, vote, snapshot, option) => sent,
+            vote = snapshot::fill(self, vote, wanted, bytes) => Ok(SnapshotResponse::new(vote)),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
@@ -242,7 +258,7 @@ fn failure(error: LinkError, action: RPCTypes, me: u64, target: u64) -> RPCError
 
 /// A leader that hears of a later vote for its own number has not won it: another process uses the number, and
 /// the library would take that one's leadership for its own.
-pub(super) fn not_mine(higher: &VoteOf<C>, peers: &Peers) -> Result<(), Unreachable<C>> {
+fn not_mine(higher: &VoteOf<C>, peers: &Peers) -> Result<(), Unreachable<C>> {
     let me = peers.identity().node_id;
     if wire::vote_node(higher) != me {
         return Ok(());

@@ -274,12 +274,12 @@ impl RaftNetworkV2<Types> for Connection {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let lost = |why: String| StreamingError::Network(NetworkError::from_string(why));
         let (meta, data) = (snapshot.meta, snapshot.snapshot);
-        let read = spawn_blocking(move || data.chunks()?.collect::<std::io::Result<Vec<_>>>());
+        let read = spawn_blocking(move || crate::tests::snapshots::chunks(&data));
         let pieces =
             read.await.map_err(|died| lost(died.to_string()))?.map_err(|error| lost(error.to_string()))?;
         let install = move |raft: Raft, store: Arc<Store>| async move {
             let receive = move || {
-                let mut file = store.receive_snapshot().ok()?;
+                let mut file = store.receive_snapshot(0).ok()?;
                 pieces.iter().try_for_each(|piece| file.write(piece)).ok()?;
                 file.finish().ok()
             };
