@@ -57,6 +57,11 @@ pub trait DiskFile: Send + Sync + 'static {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Fills the buffer as far as the file goes, and says how far.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+    /// Fills the whole buffer if that needs no wait for the disk, and says whether it did.
+    fn read_cached(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
+        false
+    }
+
     fn bytes(&self) -> io::Result<u64>;
     fn set_bytes(&self, bytes: u64) -> io::Result<()>;
     /// Makes everything written so far durable, and the length with it.
@@ -173,6 +178,12 @@ impl DiskFile for OsFile {
             }
         }
         Ok(filled)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let (bytes, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(buffer)], offset, flags) == Ok(bytes)
     }
 
     fn bytes(&self) -> io::Result<u64> {

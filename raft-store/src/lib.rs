@@ -30,7 +30,7 @@ mod wal;
 use std::sync::Arc;
 
 pub use cipher::Key;
-pub use disk::watched::{Wait, Waits};
+pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
 pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};

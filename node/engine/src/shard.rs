@@ -315,6 +315,11 @@ impl Shard {
         !self.takeover.is_done() || self.kinds.is_busy()
     }
 
+    /// Whether this new leader is still scanning its slots for pending work.
+    pub fn is_taking_over(&self) -> bool {
+        !self.takeover.is_done() || !self.unseen.is_empty()
+    }
+
     /// Takes in one thing that happened.
     pub fn handle(&mut self, now: Time, input: Input, world: &dyn World) {
         let proposer = &mut self.proposer;
@@ -428,7 +433,7 @@ impl Shard {
         if !self.leads() {
             return None;
         }
-        if !self.takeover.is_done() || !self.released.is_empty() || !self.unseen.is_empty() {
+        if self.is_taking_over() || !self.released.is_empty() {
             return Some(Time(0));
         }
         self.kinds.wake_at().into_iter().chain(self.held_back.wake_at()).min()

@@ -27,7 +27,7 @@ use everlog_engine::{
     shard::{Call, Input, NoRoom, Offer, Output, Shard},
     subject::{Subject, SubjectRequest, entry::Entry},
 };
-use everlog_raft_store::Payload;
+use everlog_raft_store::{Payload, blocking};
 use futures::{StreamExt, stream::FuturesOrdered, stream::FuturesUnordered};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -335,14 +335,22 @@ impl Shell {
             }
             self.held_until.take_if(|until| *until <= Instant::now());
             if self.held_until.is_none() {
-                self.shard.end_turn(self.environment.clock.time(), &self.environment.world);
+                self.scanning_if(self.shard.is_taking_over(), |shard, now, world| shard.end_turn(now, world));
             }
             self.carry_out();
         }
     }
 
     fn input(&mut self, input: Input) {
-        self.shard.handle(self.environment.clock.time(), input, &self.environment.world);
+        let is_lead = matches!(input, Input::Lead { .. });
+        self.scanning_if(is_lead, |shard, now, world| shard.handle(now, input, world));
+    }
+
+    /// Runs a step of the shard. A new leader's scans take long even from memory, and many shards get a new leader at
+    /// once: on the runtime's workers they would delay heartbeats, and cause the next elections.
+    fn scanning_if(&mut self, is_scan: bool, step: impl FnOnce(&mut Shard, Time, &NodeWorld)) {
+        let step = || step(&mut self.shard, self.environment.clock.time(), &self.environment.world);
+        if is_scan { blocking(step) } else { step() }
     }
 
     fn follow_leadership(&mut self, known: crate::consensus::raft::Leadership) {

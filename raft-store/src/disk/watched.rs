@@ -4,8 +4,9 @@
 //! and whoever waits for it can't say so. So each operation on the files and on the durable table is noted while it
 //! is under way, and anybody may ask since when the oldest of them has been.
 //!
-//! Async tasks read rows and entries where they need them. Every such read passes through here, and first hands the
-//! other tasks of its worker thread to another thread. So no heartbeat or vote waits for a read.
+//! Async tasks read rows and entries where they need them. Every such read passes through here. One that may wait for
+//! the disk first hands the other tasks of its worker thread to another thread. So no heartbeat or vote waits
+//! for it.
 
 use std::{
     collections::BTreeMap,
@@ -80,11 +81,11 @@ impl Waits {
     }
 }
 
-/// Runs a read that may block, without holding up the other tasks of a multi-threaded runtime.
-fn blocking<T>(read: impl FnOnce() -> T) -> T {
+/// Runs work that may block or take long, without holding up the other tasks of a multi-threaded runtime.
+pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(read),
-        _ => read(),
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
     }
 }
 
@@ -165,6 +166,10 @@ impl DiskFile for WatchedFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let _noted = self.waits.note("a read", &self.folder);
+        // A hand-over costs more than a read from the page cache.
+        if self.file.read_cached(offset, buffer) {
+            return Ok(buffer.len());
+        }
         blocking(|| self.file.read_at(offset, buffer))
     }
 
