@@ -15,11 +15,27 @@ groups:
         annotations:
           summary: "/readyz of {{ $labels.instance }} says why."
       - alert: EverlogShardWithoutLeader
-        expr: everlog_check_failing{check="leaders"} == 1
+        expr: everlog_cluster_check_failing{check="leaders"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} reaches no leader of some shards. Look at the other nodes and the network."
+          summary: "{{ $labels.instance }} reaches no leader of some shards. Start the other nodes, or see `everlog cluster recover`."
+      - alert: EverlogUnderReplicated
+        expr: max(everlog_cluster_check_failing{check="replicas"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Shards have fewer replicas than they should. `everlog cluster status` names them."
+      - alert: EverlogExpiring
+        expr: everlog_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "Replace the {{ $labels.kind }} `{{ $labels.name }}` of {{ $labels.instance }}: it expires within 30 days."
+      - alert: EverlogDataDamaged
+        expr: store_damaged == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data that awaits repair. See `everlog cluster status`."
       - alert: EverlogNodeRecovering
         expr: everlog_check_failing{check="recovered"} == 1
         for: 1m

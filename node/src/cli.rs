@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::base::config::{self, Config, LogFormat};
+use crate::base::config::{self, Config};
 use crate::host::Application as _;
 use crate::shells::everlog::Everlog;
 
@@ -31,12 +31,15 @@ pub mod dev;
 mod events;
 mod join;
 mod key;
+mod log;
 mod migrate;
 mod official;
 mod operator;
+mod reload;
 mod replay;
 mod server;
 
+pub(crate) use log::start_log;
 pub(crate) use server::{run_node, runtime, signalled, stdin_ended};
 
 /// Durable execution in one binary, without a database.
@@ -169,57 +172,4 @@ fn show(command: ConfigCommand) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// What `log.level` lets through. A library is quiet unless the level names it.
-fn log_filter(level: &str) -> anyhow::Result<tracing_subscriber::EnvFilter> {
-    let filter = tracing_subscriber::EnvFilter::try_new(level)
-        .map_err(|error| anyhow::anyhow!("log.level `{level}`: {error}"))?;
-    // The library tells every step of every election, and that a group which was stopped takes no messages, of callers
-    // or of its heartbeats. A group that fails tells why by itself. A connection that is refused is no news, and of one
-    // that broke the protocol the port tells, with the caller's address.
-    let quiet = [
-        "openraft=error",
-        "openraft::raft::raft_inner=off",
-        "openraft::core::heartbeat::worker=off",
-        "h2=error",
-        "hyper=warn",
-        "tower=warn",
-        "sled=warn",
-    ];
-    quiet
-        .into_iter()
-        .filter(|quiet| !level.contains(quiet.split([':', '=']).next().unwrap_or_default()))
-        .try_fold(filter, |filter, quiet| Ok::<_, anyhow::Error>(filter.add_directive(quiet.parse()?)))
-}
-
-/// Sends the log to the standard error. A second call changes nothing, as in tests.
-pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
-    let filter = log_filter(&log.level)?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    let builder = builder.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
-    let started = match log.format {
-        LogFormat::Text => builder.with_target(false).try_init(),
-        LogFormat::Json => builder.json().try_init(),
-    };
-    if started.is_err() {
-        tracing::debug!("the log was started before");
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use tracing::Level;
-
-    use super::*;
-
-    #[test]
-    fn a_group_that_stops_is_no_error_and_one_that_fails_is() {
-        let log = tracing_subscriber::fmt().with_env_filter(log_filter("info").expect("a filter")).finish();
-        tracing::subscriber::with_default(log, || {
-            assert!(!tracing::enabled!(target: "openraft::core::heartbeat::worker", Level::ERROR));
-            assert!(tracing::enabled!(target: "openraft::core::raft_core", Level::ERROR));
-        });
-    }
 }

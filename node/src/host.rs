@@ -25,7 +25,7 @@ use crate::base::metrics::{self, Health, Metrics};
 use crate::base::tls::Tls;
 use crate::consensus::folder::Folder;
 use crate::consensus::peer::{self, Handlers, Identity, Peers, Source};
-use crate::consensus::raft::{self, Bootstrap, Group, Groups, Obstacles, Recovery};
+use crate::consensus::raft::{self, Bootstrap, Groups, Obstacles, Recovery};
 use crate::host::admin::Admin;
 use crate::{base::clock::Clock, host::clocks::compare};
 
@@ -37,7 +37,9 @@ mod connections;
 pub mod data_key;
 pub mod disk_space;
 mod edge;
+pub mod expiry;
 pub(crate) mod files;
+pub mod health;
 mod neighbours;
 mod port;
 pub(crate) mod repair;
@@ -46,13 +48,10 @@ mod web;
 
 use connections::Figures;
 use disk_space::DiskSpace;
+use expiry::Expiry;
 use port::Port;
 pub use repair::NeedsRepair;
 
-/// A node is ready if no shard is further behind than this.
-const READY_LAG_MAX: u64 = 1_000;
-/// Nor if a leader was confirmed by its quorum longer ago than this.
-const READY_QUORUM_AGE_MAX: Duration = Duration::from_secs(3);
 /// How long each part of a stop may take; together they stay below [`STOP_TIMEOUT`].
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,7 +71,11 @@ pub struct Node {
     pub config: Arc<Config>,
     pub clock: Clock,
     pub metrics: Metrics,
+    /// The checks of `/readyz`.
     pub health: Health,
+    /// The checks of `/clusterz` and `everlog cluster status`.
+    pub cluster_health: Health,
+    pub expiry: Expiry,
     pub identity: Identity,
     pub folder: Arc<Folder>,
     pub fitness: Fitness,
@@ -147,16 +150,19 @@ pub async fn run(
     let clock = application.clock();
     let metrics = Metrics::new();
     let traces = crate::base::traces::start(config.node_id).context("traces cannot be exported")?;
-    let health = Health::default();
-    health.report(&metrics);
+    let (health, cluster_health) = (Health::default(), Health::default());
+    health.report(&metrics, "everlog_check_failing", "1 while a check of /readyz fails");
+    cluster_health.report(&metrics, "everlog_cluster_check_failing", "1 while a check of /clusterz fails");
     metrics::process::report(&metrics);
     let serving = Arc::new(AtomicBool::new(false));
     let serves = serving.clone();
     // Asked from the first moment: the port of the checks is open before there is anything to check.
-    health.check("started", move || match serves.load(Ordering::Relaxed) {
+    let has_started = move || match serves.load(Ordering::Relaxed) {
         true => Ok(()),
         false => Err("the node is still starting".to_owned()),
-    });
+    };
+    health.check("started", has_started.clone());
+    cluster_health.check("started", has_started);
     let (begin_stop, stopping) = watch::channel(false);
     let (close_api, api_closed) = watch::channel(false);
     let (close_ports, closed) = watch::channel(false);
@@ -185,9 +191,13 @@ pub async fn run(
         peer: peer_port.address(),
         metrics: metrics_port.address(),
     };
-    let health_routes = metrics::routes(metrics.clone(), health.clone());
+    let health_routes = metrics::routes(metrics.clone(), health.clone(), cluster_health.clone());
     let [api_tls, web_tls, metrics_tls, peer_tls] = load_tls(&config)?;
     peer::dial_with(peer_tls.clone());
+    let expiry = Expiry::new(clock.clone());
+    for (port, tls) in [("api", &api_tls), ("metrics", &metrics_tls), ("peer", &peer_tls)] {
+        expiry.add_certificates(port, tls.clone());
+    }
     let connections = metrics_port.listen(shares.metrics, &figures)?.with_tls(metrics_tls);
     tokio::spawn(web::serve_plainly(connections, health_routes, closed.clone()));
 
@@ -237,6 +247,7 @@ pub async fn run(
         groups: groups.clone(),
         peers: peers.clone(),
         health: health.clone(),
+        cluster_health: cluster_health.clone(),
         fitness: fitness.clone(),
         disk_space: disk_space.clone(),
         started,
@@ -249,6 +260,8 @@ pub async fn run(
         clock: clock.clone(),
         metrics: metrics.clone(),
         health: health.clone(),
+        cluster_health,
+        expiry,
         identity,
         folder: folder.clone(),
         fitness: fitness.clone(),
@@ -283,7 +296,9 @@ pub async fn run(
         let (stopping, closed) = (stopping.clone(), api_closed.clone());
         web_servers.push(tokio::spawn(web::serve(connections, routes, is_local, stopping, closed)));
     }
-    watch_readiness(&health, &folder, &store, &groups, &peers, &fitness, draining.clone());
+    let reach = health::Reach::default();
+    health::check_readiness(&node, reach.clone(), draining.clone());
+    health::check_cluster(&node);
     serving.store(true, Ordering::Relaxed);
     up(&node, &addresses);
 
@@ -336,6 +351,9 @@ pub async fn run(
         formed = formed_for_ever => formed.err().map(anyhow::Error::from),
         error = recovering => Some(error.into()),
         removed = neighbours::watch(&folder, &peers, &fitness) => removed.err().map(anyhow::Error::from),
+        () = neighbours::locate(&config.join, &peers) => None,
+        () = reach.compare(&groups, &peers) => None,
+        () = node.expiry.watch(&metrics) => None,
         () = balancing => None,
         () = raft::inform_observers(&groups, &peers) => None,
         () = raft::fail_over(&groups, &peers) => None,
@@ -517,79 +535,6 @@ fn no_room(why: &str, folder: &Path) -> anyhow::Error {
 fn forms_cluster(config: &Config) -> bool {
     let lowest = config.members().iter().map(|member| member.id).min();
     config.bootstrap_expect > 0 && lowest == Some(config.node_id)
-}
-
-/// The checks behind `/readyz`.
-fn watch_readiness(
-    health: &Health,
-    folder: &Arc<Folder>,
-    store: &Arc<Store>,
-    groups: &Groups,
-    peers: &Peers,
-    fitness: &Fitness,
-    draining: Arc<AtomicBool>,
-) {
-    health.check("not-stopping", move || match draining.load(Ordering::Relaxed) {
-        true => Err("the node is about to stop".to_owned()),
-        false => Ok(()),
-    });
-    let folder = folder.clone();
-    health.check("formed", move || match folder.initialized() {
-        true => Ok(()),
-        false => Err("the cluster is not formed yet. Start all nodes; `everlog cluster init` forms a new cluster. If nodes have lost \
-                      their data directories, put them back, or see `everlog cluster recover --help`".to_owned()),
-    });
-    let checked = groups.clone();
-    health.check("recovered", move || checked.recovering().borrow().clone().map_or(Ok(()), Err));
-    let (checked, me, operator) = (groups.clone(), peers.identity().node_id, fitness.clone());
-    health.check("member", move || {
-        operator.check(Cause::Operator).and(operator.check(Cause::Network))?;
-        if checked.members().contains_key(&me) { Ok(()) } else { Err("the node is no member yet".to_owned()) }
-    });
-    let clock = fitness.clone();
-    health.check("clock", move || clock.check(Cause::Clock));
-    let (store, fitness) = (store.clone(), fitness.clone());
-    health.check("disk", move || match store.trouble() {
-        Some(trouble) => Err(trouble.why),
-        None => fitness.check(Cause::Disk),
-    });
-    let (checked, peers) = (groups.clone(), peers.clone());
-    health.check("leaders", move || {
-        shards_where(&checked, "shards without a leader", |group| !is_led(group, &peers))
-    });
-    let checked = groups.clone();
-    health.check("applied", move || {
-        shards_where(&checked, "shards that are behind", |group| {
-            let status = group.status();
-            // Nobody waits for a shard that is on its way here.
-            let is_needed = group.id() == 0 || status.voters.contains(&me);
-            is_needed && status.commit_index > status.applied_index + READY_LAG_MAX
-        })
-    });
-}
-
-fn shards_where(groups: &Groups, what: &str, fails: impl Fn(&Group) -> bool) -> Result<(), String> {
-    let shards: Vec<String> =
-        groups.iter().filter(|group| fails(group)).map(|group| group.id().to_string()).collect();
-    if shards.is_empty() { Ok(()) } else { Err(format!("{what}: {}", shards.join(" "))) }
-}
-
-/// Whether requests for the shard can be answered from here: by this node, if a quorum still follows
-/// it, or by a leader that can be reached.
-fn is_led(group: &Group, peers: &Peers) -> bool {
-    let leadership = *group.leadership().borrow();
-    match leadership.leader {
-        None => false,
-        Some(leader) if leader != peers.identity().node_id => {
-            let is_heard =
-                !group.is_observer() || group.notice_age().is_some_and(|age| age <= READY_QUORUM_AGE_MAX);
-            is_heard && peers.up_for(leader, Duration::ZERO)
-        }
-        Some(_) if !leadership.is_me => false,
-        Some(_) => {
-            group.voters().len() == 1 || group.quorum_age().is_some_and(|age| age <= READY_QUORUM_AGE_MAX)
-        }
-    }
 }
 
 /// Returns when a group has died, or a task that others wait for. That is a reason for the whole node to stop: what it

@@ -129,6 +129,8 @@ pub enum Request {
     Remove {
         node: NodeId,
         live: Vec<NodeId>,
+        /// Fewer nodes than the replication factor may remain.
+        allow_fewer_replicas: bool,
     },
     /// No group has the leaving node any more.
     Left {
@@ -307,7 +309,9 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
         Request::Left { node } => {
             members::advance(cluster, *node, MemberState::Leaving, MemberState::Removed)
         }
-        Request::Remove { node, live } => members::remove(cluster, *node, live),
+        Request::Remove { node, live, allow_fewer_replicas } => {
+            members::remove(cluster, *node, live, *allow_fewer_replicas)
+        }
         Request::SetReplicas { replicas } => placement::set_replicas(cluster, *replicas),
         Request::RaiseFeatureLevel { level } => members::raise_feature_level(cluster, *level),
         Request::RegisterNamespace(request) => namespace::register(cluster, request, stamp),

@@ -4,11 +4,15 @@ use std::{
     io,
     net::SocketAddr,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
+use everlog_engine::base::time::Time;
 use rustls::{
     ClientConfig, CommonState, RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
@@ -27,6 +31,9 @@ use super::config::{self, Mode, PEER_NAME};
 /// The first byte of a connection that speaks TLS (RFC 8446, 5.1).
 pub const HANDSHAKE: u8 = 22;
 const READ_EVERY: Duration = Duration::from_secs(1);
+
+/// Counts the calls of [`reload`].
+static RELOADS: AtomicU64 = AtomicU64::new(0);
 
 /// A connection, encrypted or not.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -68,9 +75,16 @@ pub struct Tls {
 
 struct Loaded {
     sides: (TlsAcceptor, TlsConnector),
+    expires: [Option<Time>; 2],
     /// Certificate, key and authority as they were last read, and when.
     files: [Vec<u8>; 3],
     read: Instant,
+    reloads: u64,
+}
+
+/// Makes every port read its files again before its next connection.
+pub fn reload() {
+    RELOADS.fetch_add(1, Ordering::Relaxed);
 }
 
 /// To be called before anything speaks TLS.
@@ -105,7 +119,13 @@ impl Tls {
         Ok(Some(Arc::new(Tls {
             config,
             protocol,
-            loaded: Mutex::new(Loaded { sides, files, read: Instant::now() }),
+            loaded: Mutex::new(Loaded {
+                sides,
+                expires: expires(&files),
+                files,
+                read: Instant::now(),
+                reloads: 0,
+            }),
         })))
     }
 
@@ -122,16 +142,23 @@ impl Tls {
         self.config.mode == Mode::Required
     }
 
+    /// When the certificate chain in use expires, and when the first of the authorities does.
+    pub fn expires(&self) -> [Option<Time>; 2] {
+        self.loaded().expires
+    }
+
     /// Returns the names of the client's certificate, too.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<(impl Stream + use<>, Arc<[String]>)> {
-        let stream = self.sides().0.accept(socket).await?;
+        let acceptor = self.loaded().sides.0.clone();
+        let stream = acceptor.accept(socket).await?;
         let names = self.check(stream.get_ref().1)?;
         Ok((stream, names))
     }
 
     pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<impl Stream + use<>> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let stream = self.sides().1.connect(host, socket).await?;
+        let connector = self.loaded().sides.1.clone();
+        let stream = connector.connect(host, socket).await?;
         self.check(stream.get_ref().1)?;
         Ok(stream)
     }
@@ -149,21 +176,22 @@ impl Tls {
     }
 
     /// Files that do not fit together, such as a new key beside the old certificate, change nothing.
-    fn sides(&self) -> (TlsAcceptor, TlsConnector) {
+    fn loaded(&self) -> MutexGuard<'_, Loaded> {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        if loaded.read.elapsed() >= READ_EVERY {
+        let reloads = RELOADS.load(Ordering::Relaxed);
+        if loaded.read.elapsed() >= READ_EVERY || loaded.reloads != reloads {
             let (files, path) = (read(&self.config).unwrap_or_default(), self.config.certificate.display());
             if files != loaded.files {
                 match load(&self.config, &files, self.protocol) {
-                    Ok(sides) => loaded.sides = sides,
+                    Ok(sides) => (loaded.sides, loaded.expires) = (sides, expires(&files)),
                     Err(error) => {
                         tracing::warn!(%path, "the files for TLS have changed, and the old ones stay in use: {error:#}")
                     }
                 }
             }
-            (loaded.files, loaded.read) = (files, Instant::now());
+            (loaded.files, loaded.read, loaded.reloads) = (files, Instant::now(), reloads);
         }
-        loaded.sides.clone()
+        loaded
     }
 }
 
@@ -202,6 +230,15 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<(T
         ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?;
     (server.alpn_protocols, client.alpn_protocols) = (vec![protocol.into()], vec![protocol.into()]);
     Ok((Arc::new(server).into(), Arc::new(client).into()))
+}
+
+fn expires([certificate, _, authority]: &[Vec<u8>; 3]) -> [Option<Time>; 2] {
+    let not_after = |certificate: CertificateDer<'_>| {
+        let (_, certificate) = x509_parser::parse_x509_certificate(&certificate).ok()?;
+        Some(Time(certificate.validity().not_after.timestamp().saturating_mul(1_000_000_000)))
+    };
+    [certificate, authority]
+        .map(|file| CertificateDer::pem_slice_iter(file).flatten().filter_map(not_after).min())
 }
 
 /// The common name, then the alternative names that are hosts, URIs or mail addresses.

@@ -43,8 +43,12 @@ pub(crate) struct Options {
 enum Command {
     /// Form the cluster from the configured peers. Done once.
     Init,
-    /// Show all nodes and the leader of each shard.
-    Status,
+    /// Show all nodes and the leader of each shard. Exits with 1 unless all nodes are ready and the cluster is healthy.
+    Status {
+        /// A check of the cluster, such as `expiry`, that does not count for the exit code; may be repeated.
+        #[arg(long, value_name = "CHECK", value_delimiter = ',')]
+        ignore: Vec<String>,
+    },
     /// Show the members, their addresses and states.
     Members {
         /// Show them again whenever they change.
@@ -56,16 +60,16 @@ enum Command {
     /// Wait until a new node has joined, then remove an old one.
     Replace {
         #[command(flatten)]
-        old: members::Target,
+        old: members::Removal,
         /// The name of the new node.
         name: String,
     },
-    /// Keep each shard on 3 or on 5 nodes.
+    /// Keep each shard on 3 or on 5 nodes. 1 says that a single node is intended.
     Replicas { count: u8 },
     /// Let the cluster write what only the present version reads. There is no way back.
     Upgrade,
     /// Take a node out of the cluster for ever. If it runs, it stops.
-    Remove(members::Target),
+    Remove(members::Removal),
     /// Move all leaderships away from a node, so that it may be stopped.
     Drain(members::Target),
     /// Let a drained node lead again.
@@ -102,7 +106,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             Command::Recover(options) => recover::run(options).await,
             Command::Vouch(asked) => vouch::run(&address, &asked).await,
             Command::Init => init(&address).await,
-            Command::Status => status(&address, options.json).await,
+            Command::Status { ignore } => status(&address, options.json, &ignore).await,
             Command::Members { watch } => members::list(&address, options.json, watch).await,
             Command::Add { name } => members::add(&address, &name).await,
             Command::Replace { old, name } => members::replace(&address, &old, &name).await,
@@ -131,21 +135,44 @@ async fn init(address: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn status(address: &str, as_json: bool) -> anyhow::Result<()> {
+async fn status(address: &str, as_json: bool, ignored: &[String]) -> anyhow::Result<()> {
     let answers = ask_all(address).await?;
+    let problems = problems(&answers);
     if as_json {
         let nodes: Vec<_> = answers.iter().map(node_json).collect();
-        say!("{}", serde_json::to_string_pretty(&json!({ "nodes": nodes }))?);
+        let problems: Vec<_> = problems
+            .iter()
+            .map(|((check, message), nodes)| json!({ "check": check, "message": message, "nodes": nodes }))
+            .collect();
+        say!("{}", serde_json::to_string_pretty(&json!({ "nodes": nodes, "problems": problems }))?);
     } else {
         print_nodes(&answers);
         print_reasons(&answers);
+        for ((check, message), nodes) in &problems {
+            say!("cluster: {check} failed: {message} (reported by node {})", list(nodes));
+        }
         print_shards(&answers);
     }
     let silent = answers.iter().filter(|answer| answer.status.is_err()).count();
     anyhow::ensure!(silent == 0, "{silent} of {} nodes did not answer", answers.len());
     let not_ready = answers.iter().flat_map(|answer| &answer.status).filter(|status| !status.ready).count();
     anyhow::ensure!(not_ready == 0, "{not_ready} of {} nodes are not ready", answers.len());
+    let mut failed: Vec<&str> = problems.keys().map(|(check, _)| *check).collect();
+    failed.retain(|check| !ignored.iter().any(|ignored| ignored == check));
+    failed.dedup();
+    anyhow::ensure!(failed.is_empty(), "the cluster is unhealthy; failed checks: {}", failed.join(", "));
     Ok(())
+}
+
+/// The nodes that report each problem, by check and message.
+fn problems(answers: &[Answer]) -> BTreeMap<(&str, &str), Vec<u64>> {
+    let mut problems: BTreeMap<_, Vec<u64>> = BTreeMap::new();
+    for answer in answers {
+        for problem in answer.status.iter().flat_map(|status| &status.problems) {
+            problems.entry((&*problem.check, &*problem.message)).or_default().push(answer.node);
+        }
+    }
+    problems
 }
 
 fn print_nodes(answers: &[Answer]) {

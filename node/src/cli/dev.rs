@@ -18,7 +18,7 @@ use everlog_proto::api::enums::v1::IndexedValueType;
 use crate::api::backend::DEFAULT_NAMESPACE;
 use crate::base::config::{self, Config, LogFormat, Member};
 use crate::base::time_skipping::Skips;
-use crate::cli::{run_node, runtime, signalled, start_log, stdin_ended};
+use crate::cli::{reload::Hangups, run_node, runtime, signalled, start_log, stdin_ended};
 use crate::shells::{cluster::Founding, everlog::Everlog, time_skipping::TestClock};
 
 mod children;
@@ -124,16 +124,21 @@ fn search_attribute(text: &str) -> Result<(String, i32), String> {
 
 pub(crate) fn run(options: Options) -> anyhow::Result<()> {
     let data = DataDir::choose(options.data_dir.as_deref(), &format!("dev-{}", options.port))?;
+    let runtime = runtime()?;
+    let hangups = Hangups::catch(&runtime)?;
     let configs = configs(&options, data.path())?;
+    start_log(&configs[0].log)?;
+    // There is no file that could have changed.
+    let unchanged = configs[0].clone();
+    hangups.reload(&runtime, configs[0].clone(), move || Ok(unchanged.clone()));
     if let [config] = configs.as_slice() {
-        start_log(&config.log)?;
         let mut application = Everlog::default().with_founding(options.founding());
         if options.time_skipping {
             let skips = if options.unlocked { Skips::Always } else { Skips::Unlocked };
             application = application.with_time_skipping(TestClock::new(skips));
         }
         say!("node 1 pid {} {} data {}", std::process::id(), ports(config), config.data_dir.display());
-        return runtime()?.block_on(async {
+        return runtime.block_on(async {
             let watch = children::announce_ready(vec![config.peer.listen]);
             tokio::select! {
                 ran = run_node(config.clone(), application, stopped(options.stop_on_stdin_end)) => ran,
@@ -141,8 +146,7 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
             }
         });
     }
-    start_log(&configs[0].log)?;
-    runtime()?.block_on(children::run(&configs, !options.no_restart, stopped(options.stop_on_stdin_end)))
+    runtime.block_on(children::run(&configs, !options.no_restart, stopped(options.stop_on_stdin_end)))
 }
 
 /// Resolves when the process is asked to stop, by a signal or the end of its standard input.

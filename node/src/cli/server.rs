@@ -10,7 +10,7 @@ use clap::Args;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Layers, join, start_log};
+use super::{Layers, join, reload::Hangups, start_log};
 use crate::base::config::Config;
 use crate::host;
 use crate::shells::everlog::Everlog;
@@ -33,7 +33,8 @@ pub(crate) struct Options {
 pub(crate) struct NodeOptions {
     #[command(flatten)]
     layers: Layers,
-    /// With an empty folder, join the cluster that has a node at this peer address; may be repeated.
+    /// With an empty folder, join the cluster that has a node at this peer address; later, look there for members
+    /// that have moved. May be repeated.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     join: Vec<String>,
     /// Your name for this node. A node that joins replaces a dead one of its name.
@@ -63,19 +64,19 @@ pub(crate) struct NodeOptions {
 }
 
 impl NodeOptions {
-    pub(super) fn load(self) -> anyhow::Result<Config> {
+    pub(super) fn load(&self) -> anyhow::Result<Config> {
         let mut flags = Vec::new();
         let mut flag =
             |key: &str, value: Option<String>| flags.extend(value.map(|value| format!("{key}={value}")));
         flag("node_id", self.node_id.map(|id| id.to_string()));
-        flag("data_dir", self.data_dir.map(|path| quoted(&path.to_string_lossy())));
+        flag("data_dir", self.data_dir.as_ref().map(|path| quoted(&path.to_string_lossy())));
         flag("bootstrap_expect", self.bootstrap_expect.map(|count| count.to_string()));
         flag("insecure", self.insecure.then(|| "true".to_owned()));
-        flag("log.level", self.log_level.map(|level| quoted(&level)));
-        flag("name", self.name.map(|name| quoted(&name)));
-        flag("zone", self.zone.map(|zone| quoted(&zone)));
-        flag("ui.listen", self.ui.map(|address| quoted(&address)));
-        flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join).to_string()));
+        flag("log.level", self.log_level.as_deref().map(quoted));
+        flag("name", self.name.as_deref().map(quoted));
+        flag("zone", self.zone.as_deref().map(quoted));
+        flag("ui.listen", self.ui.as_deref().map(quoted));
+        flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join.clone()).to_string()));
         let config = self.layers.load(&flags)?;
         // Before the node runs, it may ask others.
         peer::dial_with(Tls::mutual(config.peer.tls.as_ref())?);
@@ -84,10 +85,12 @@ impl NodeOptions {
 }
 
 pub(super) fn run(options: Options) -> anyhow::Result<()> {
-    let config = options.node.load()?;
-    start_log(&config.log)?;
-    let stop_on_stdin_end = options.stop_on_stdin_end;
+    let Options { node, stop_on_stdin_end } = options;
     let runtime = runtime()?;
+    let hangups = Hangups::catch(&runtime)?;
+    let config = node.load()?;
+    start_log(&config.log)?;
+    hangups.reload(&runtime, config.clone(), move || node.load());
     let ended = runtime.block_on(async move {
         let stop = async move {
             tokio::select! {

@@ -22,7 +22,7 @@ use crate::base::{audit::on_behalf, tls::Remote};
 use crate::consensus::folder::Folder;
 use crate::consensus::peer::{Identity, Peers};
 use crate::consensus::raft::{self, Group, Groups, Obstacles, TransferError};
-use crate::host::disk_space::DiskSpace;
+use crate::host::{disk_space::DiskSpace, health::shards_served};
 
 /// How long forming a cluster may take before the operator is told to look.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,6 +39,7 @@ pub struct Admin {
     pub groups: Groups,
     pub peers: Peers,
     pub health: Health,
+    pub cluster_health: Health,
     pub fitness: Fitness,
     pub disk_space: DiskSpace,
     pub started: Instant,
@@ -62,6 +63,7 @@ impl proto::admin_server::Admin for Admin {
         let (loss, timeline) = self.folder.standing();
         let mut groups = self.groups.statuses();
         groups.iter_mut().for_each(|group| group.intact &= has_claimed);
+        let problem = |(check, message): (&str, String)| proto::Problem { check: check.to_owned(), message };
         let member = |(node_id, member): (u64, everlog_raft_store::Member)| proto::MemberStatus {
             node_id,
             peer_address: member.peer_address,
@@ -99,6 +101,8 @@ impl proto::admin_server::Admin for Admin {
             timeline: Some(timeline.report()),
             admitted_starts,
             damage: self.groups.store().damage().unwrap_or_default(),
+            shards_served: shards_served(&self.groups, &self.peers),
+            problems: self.cluster_health.failures().into_iter().map(problem).collect(),
             removed: self.folder.removed().into_iter().collect(),
             reaches: self.peers.reached(),
             feature_level: everlog_engine::cluster::FEATURE_LEVEL,

@@ -1,16 +1,22 @@
-//! The other nodes' view of this one: whether it still belongs to them, and whether they reach it.
+//! The other nodes: where they are, whether this one still belongs to them, and whether they reach it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everlog_proto::cluster::{StatusReply, StatusRequest};
 
 use crate::{
     base::fitness::{Cause, Fitness, Grade},
     consensus::{
         folder::{self, Folder, Timeline},
-        peer::Peers,
+        peer::{self, Peers, Source},
     },
 };
 
 const ASK_EVERY: Duration = Duration::from_secs(2);
+const LOCATE_EVERY: Duration = Duration::from_secs(1);
 /// A fault that is seen so many times in a row is more than a restart.
 const TIMES_MIN: u64 = 5;
 
@@ -57,4 +63,40 @@ pub(super) async fn watch(folder: &Folder, peers: &Peers, fitness: &Fitness) -> 
         }
         fitness.set(Cause::Network, (unreached >= TIMES_MIN).then(|| (Grade::Unfit, why.to_owned())));
     }
+}
+
+/// Looks for unreachable members at the addresses of `--join`, and at those that the nodes there know. Never returns.
+pub(super) async fn locate(join: &[String], peers: &Peers) {
+    loop {
+        tokio::time::sleep(LOCATE_EVERY).await;
+        let (mut missing, reached) = (BTreeMap::from_iter(peers.known()), peers.reached());
+        missing.retain(|node, _| !reached.contains(node));
+        if missing.is_empty() {
+            continue;
+        }
+        let found = identify(join, peers).await;
+        let members = found.iter().flat_map(|status| &status.members);
+        let hints = members.filter(|it| missing.get(&it.node_id).is_some_and(|old| *old != it.peer_address));
+        let hints: BTreeSet<String> = hints.map(|it| it.peer_address.clone()).collect();
+        let hinted = identify(&Vec::from_iter(hints), peers).await;
+        // The advertised address counts: the one that was called may be a load balancer's.
+        for StatusReply { node_id: node, peer_address: address, .. } in found.into_iter().chain(hinted) {
+            if missing.get(&node).is_some_and(|old| *old != address)
+                && let Err(error) = peers.learn(node, &address, Source::Announcement)
+            {
+                tracing::debug!(node, %error, "a member has no address");
+            }
+        }
+    }
+}
+
+/// The status of each node of this cluster that answers at one of the addresses.
+async fn identify(addresses: &[String], peers: &Peers) -> Vec<StatusReply> {
+    let asked = addresses.iter().map(|address| {
+        let status = async move { peer::admin_client(address).await?.status(StatusRequest {}).await };
+        tokio::time::timeout(2 * peer::STATUS_TIMEOUT, status)
+    });
+    let answers = futures::future::join_all(asked).await.into_iter().flatten().flatten();
+    let answers = answers.map(tonic::Response::into_inner);
+    answers.filter(|status| peers.identity().cluster_id() == Some(&status.cluster_id)).collect()
 }

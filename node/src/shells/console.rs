@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{
-    extract::{Path, State},
+    extract::{Path, RawQuery, State},
     response::{Html, IntoResponse},
     routing::{get, post},
 };
@@ -86,6 +86,7 @@ async fn member(context: &NodeContext, node: &Node, Member { info, state, .. }: 
 async fn act(
     State((context, node)): State<(NodeContext, Node)>,
     Path((action, member)): Path<(String, u64)>,
+    RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Result<(), (StatusCode, String)> {
     if !headers.contains_key(ACTION_HEADER) {
@@ -94,7 +95,10 @@ async fn act(
     let request = match &*action {
         "drain" => MemberRequest::Drain(member),
         "resume" => MemberRequest::Resume(member),
-        "remove" => MemberRequest::Remove(member),
+        "remove" => MemberRequest::Remove {
+            node: member,
+            allow_fewer_replicas: query.is_some_and(|query| query == "allow-fewer-replicas"),
+        },
         "backup" => {
             let made =
                 schedule::make_now(context, node.config.backup.clone(), node.config.encryption.clone()).await;

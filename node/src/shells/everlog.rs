@@ -22,7 +22,7 @@ use crate::{
     api::{Frontend, auth::Authenticator, checks::dynamic_config::DynamicConfig, ui},
     base::{clock::Clock, config::Config},
     consensus::peer::{Handlers, InternalHandler},
-    host::{Application, Node, Services},
+    host::{Application, Node, Services, expiry::Expiring, health},
     shells::{
         audit,
         backend::NodeBackend,
@@ -93,6 +93,7 @@ impl Application for Everlog {
         let has_begun = has_begun(view.clone(), self.founding.clone());
         node.health.check("namespaces", has_begun.clone());
         node.health.check("joined", members::has_joined(view.clone(), node.config.node_id));
+        watch_health(&node, &view);
         let (dynamic, warnings) = dynamic_config(&node.config)?;
         for warning in warnings {
             tracing::warn!("{warning}");
@@ -221,6 +222,22 @@ impl Application for Everlog {
             }),
         })
     }
+}
+
+/// Adds the parts of the cluster's health that depend on its state.
+fn watch_health(node: &Node, view: &ClusterView) {
+    let (groups, peers, cluster) = (node.groups.clone(), node.peers.clone(), view.clone());
+    node.cluster_health.check("replicas", move || {
+        let wanted = cluster.borrow().replication_factor();
+        health::check_replicas(&groups, &peers, wanted)
+    });
+    let cluster = view.clone();
+    node.expiry.add(move || {
+        let keys = cluster.borrow().api_keys.clone();
+        keys.values()
+            .map(|key| Expiring { at: key.expires, kind: "api_key", name: key.name.clone() })
+            .collect()
+    });
 }
 
 /// Whoever is told that a new cluster is ready uses its first namespace at once. Should it be deleted later, the node

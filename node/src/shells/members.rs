@@ -28,7 +28,7 @@ use crate::{
         peer::{self, Source},
         raft::{Group, Step, Wanted},
     },
-    host::Node,
+    host::{Node, health},
     shells::{
         barrier,
         cluster::{self, CLUSTER_SHARD},
@@ -54,7 +54,10 @@ pub enum MemberRequest {
     Announce(NodeInfo),
     Drain(NodeId),
     Resume(NodeId),
-    Remove(NodeId),
+    Remove {
+        node: NodeId,
+        allow_fewer_replicas: bool,
+    },
     SetReplicas(u8),
     /// Raises the feature level as far as all nodes can read.
     Upgrade,
@@ -63,6 +66,8 @@ pub enum MemberRequest {
         shard: u16,
         node: NodeId,
     },
+    /// Rejected unless each shard has a quorum of live voters.
+    CheckQuorums,
 }
 
 /// The members, as one node knows them.
@@ -130,7 +135,18 @@ pub async fn answer(context: &NodeContext, asked: MemberRequest) -> Result<NodeR
         }
         MemberRequest::SetReplicas(replicas) => Request::SetReplicas { replicas },
         MemberRequest::Upgrade => upgrade::request(context, Duration::ZERO).await?,
-        MemberRequest::Join(node) => Request::Join { node, live: live(context).await },
+        MemberRequest::CheckQuorums => {
+            let checked = check_quorums(context, &live(context).await, "the members cannot change");
+            return checked.map(|()| NodeReply::Done);
+        }
+        MemberRequest::Join(node) => {
+            let live = live(context).await;
+            let replaced = context.cluster.borrow().replaced_by(&node).next().map(|old| old.info.id);
+            if let Some(old) = replaced {
+                check_quorums(context, &live, &format!("cannot replace node {old}"))?;
+            }
+            Request::Join { node, live }
+        }
         MemberRequest::Announce(node) => {
             // The address was checked above.
             let _ = context.peers.learn(node.id, &node.peer_address, Source::Announcement);
@@ -142,13 +158,34 @@ pub async fn answer(context: &NodeContext, asked: MemberRequest) -> Result<NodeR
             Request::Drain { node, live }
         }
         MemberRequest::Resume(node) => Request::Resume { node },
-        MemberRequest::Remove(node) => Request::Remove { node, live: live(context).await },
+        MemberRequest::Remove { node, allow_fewer_replicas } => {
+            let live = live(context).await;
+            check_quorums(context, &live, &format!("cannot remove node {node}"))?;
+            Request::Remove { node, live, allow_fewer_replicas }
+        }
     };
     tokio::select! {
         biased;
         () = context.peers.cut_off() => Err(Reject::Unavailable(NO_MAJORITY.into())),
         decided = decide_patiently(context, request) => decided.map(NodeReply::Cluster),
     }
+}
+
+/// A node has left only when the leader of every shard confirms it, so each shard needs a quorum.
+fn check_quorums(context: &NodeContext, live: &[NodeId], failed: &str) -> Result<(), Reject> {
+    let mut voters: BTreeSet<NodeId> = context.groups.iter().flat_map(Group::voters).collect();
+    voters.retain(|voter| !live.contains(voter));
+    let lacks_quorum = |group: &Group| {
+        let voters = group.voters();
+        !voters.is_empty() && 2 * voters.iter().filter(|voter| live.contains(voter)).count() <= voters.len()
+    };
+    health::shards_where(&context.groups, "shards without a quorum", lacks_quorum).map_err(|shards| {
+        Reject::FailedPrecondition(format!(
+            "{failed}: {shards}. Nodes {voters:?} are down or recovering. If a recovering node's directory is a \
+             complete copy, `everlog cluster vouch NODE --confirm` lets it vote without waiting for absent nodes. {}",
+            health::QUORUM_ADVICE
+        ))
+    })
 }
 
 /// Only the groups know where the shards are at this moment.

@@ -90,8 +90,10 @@ impl Cluster {
 
     pub(crate) fn wait_ready(&self) {
         for id in self.ids() {
-            let health = &self.running(id).node.health;
-            wait_until("the node is ready", || health.ready().0);
+            let node = &self.running(id).node;
+            wait_until("the node is ready", || {
+                node.health.ready().0 && node.cluster_health.ready().1.contains("[+]leaders")
+            });
         }
     }
 

@@ -167,7 +167,7 @@ impl Cluster {
         &mut self.nodes[id - 1]
     }
 
-    /// Until every node says that it serves.
+    /// Until every node says that it serves, and reaches the leaders of all shards.
     pub async fn wait_ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + READY_LIMIT;
         for index in self.members().map(|node| node.id - 1).collect::<Vec<_>>() {
@@ -179,9 +179,13 @@ impl Cluster {
                         self.nodes[index].log_tail()
                     );
                 }
-                let answer = metrics::get(&self.nodes[index].addresses.metrics, "/readyz").await;
+                let address = &self.nodes[index].addresses.metrics;
+                let answer = metrics::get(address, "/readyz").await;
                 let why = match answer {
-                    Ok((200, _)) => break,
+                    Ok((200, _)) => match metrics::get(address, "/clusterz?verbose").await {
+                        Ok((_, body)) if body.contains("[+]leaders") => break,
+                        other => format!("{other:?}"),
+                    },
                     Ok((_, body)) => body,
                     Err(error) => error.to_string(),
                 };

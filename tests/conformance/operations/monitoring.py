@@ -59,9 +59,9 @@ class Prometheus:
 def nodes_die(t):
     watch, (_, two, three) = Prometheus(t), t.nodes
     three.kill()
-    watch.until_alerts("NodeDown")
+    watch.until_alerts("NodeDown", "UnderReplicated")
     two.kill()
-    watch.until_alerts("NodeDown", "ShardWithoutLeader")
+    watch.until_alerts("NodeDown", "UnderReplicated", "ShardWithoutLeader")
     two.start()
     three.start()
     watch.until_alerts()
@@ -74,7 +74,8 @@ def a_disk_is_lost_while_a_node_is_down(t):
     two.kill()
     shutil.rmtree(two.data)
     two.start()
-    watch.until_alerts("NodeDown", "ShardWithoutLeader", "NodeRecovering", "NodeNotReady", "NodeOutOfService")
+    of_shards = "UnderReplicated", "ShardWithoutLeader"
+    watch.until_alerts("NodeDown", *of_shards, "NodeRecovering", "NodeNotReady", "NodeOutOfService")
     three.start()
     watch.until_alerts()
 

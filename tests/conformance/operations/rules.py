@@ -10,6 +10,8 @@ BACKUP = "backup_last_success_timestamp_seconds"
 AGE, UNPOLLED = "approximate_backlog_age_seconds", "everlog_backlog_without_workers"
 ERRORS, CLOCK = 'service_errors service_name="frontend"', 'everlog_unfit_to_lead kind="clock"'
 OLD, NEW = 'everlog_build_info version="1"', 'everlog_build_info version="2"'
+EXPIRY = 'everlog_expiry_timestamp_seconds kind="certificate"'
+LEADERS, REPLICAS = (f'everlog_cluster_check_failing check="{name}"' for name in ("leaders", "replicas"))
 
 
 def check(name):
@@ -19,6 +21,10 @@ def check(name):
 # Of each of three nodes. "0+60" begins at 0 and grows by 60 a minute.
 HEALTHY = {
     **{check(name): 0 for name in CHECKS},
+    LEADERS: 0,
+    REPLICAS: 0,
+    EXPIRY: 31 * 86400,
+    "store_damaged": 0,
     "up": 1,
     'raft_peer_lag peer="2"': 100,
     "everlog_rows_differ_total": 0,
@@ -41,12 +47,15 @@ HEALTHY = {
 FAULTS = [
     (None, {}),
     # A restart, maintenance, and an upgrade that is taken back.
-    (None, {"up": "1 0 1", check("leaders"): "0 0 1 0", check("applied"): "0 0 1 1 0"}),
+    (None, {"up": "1 0 1", LEADERS: "0 0 1 0", REPLICAS: "0 1 1 1 0", check("applied"): "0 0 1 1 0"}),
     (None, {check("member"): "1x30 0"}),
     (None, {NEW: "1x60 _"}),
     ("NodeDown", {"up": 0}),
     *(("NodeNotReady", {check(name): 1}) for name in CHECKS[:4]),
-    ("ShardWithoutLeader", {check("leaders"): 1}),
+    ("ShardWithoutLeader", {LEADERS: 1}),
+    ("UnderReplicated", {REPLICAS: 1}),
+    ("Expiring", {EXPIRY: 29 * 86400}),
+    ("DataDamaged", {"store_damaged": 1}),
     ("NodeRecovering", {check("recovered"): 1}),
     ("NodeOutOfService", {check("member"): 1}),
     ("NodeOutOfService", {check("joined"): 1}),

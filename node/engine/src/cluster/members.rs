@@ -68,6 +68,16 @@ impl Cluster {
         self.members.values().filter(|member| member.state != MemberState::Removed)
     }
 
+    /// The members that a joining node would replace.
+    pub fn replaced_by(&self, node: &NodeInfo) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(|member| member.stays() && is_alike(&member.info, node))
+    }
+
+    /// The replicas that each shard should have. A cluster that has never had a second node lacks none.
+    pub fn replication_factor(&self) -> usize {
+        if self.members.len() > 1 { self.placement.replicas.into() } else { 1 }
+    }
+
     fn member(&self, node: NodeId) -> Result<&Member, Reject> {
         match self.members.get(&node) {
             None => Err(Reject::NotFound(format!("node {node} is no member of the cluster"))),
@@ -137,7 +147,9 @@ pub(super) fn announce(cluster: &Cluster, node: &NodeInfo) -> Decided {
     check(cluster, node)?;
     let member = cluster.member(node.id)?;
     let mut others = cluster.members.values().filter(|other| other.stays() && other.info.id != node.id);
-    if let Some(other) = others.find(|other| other.info.name == node.name) {
+    // A node without a name goes by its address, which a member that has moved too may still be listed at.
+    let is_named = node.name != node.peer_address;
+    if let Some(other) = others.find(|other| is_named && other.info.name == node.name) {
         return Err(refuse(format!("node {} has the name {} already", other.info.id, node.name)));
     }
     let changed =
@@ -167,12 +179,25 @@ pub(super) fn drain(cluster: &Cluster, node: NodeId, live: &[NodeId]) -> Decided
     advance(cluster, node, MemberState::Voter, MemberState::Draining)
 }
 
-pub(super) fn remove(cluster: &Cluster, node: NodeId, live: &[NodeId]) -> Decided {
+pub(super) fn remove(
+    cluster: &Cluster,
+    node: NodeId,
+    live: &[NodeId],
+    allow_fewer_replicas: bool,
+) -> Decided {
     if cluster.members.get(&node).is_some_and(|member| !member.stays()) {
         return Ok((Vec::new(), Reply::Done));
     }
     let member = cluster.member(node)?;
     check_quorum_without(cluster, member, live)?;
+    let left = cluster.members.values().filter(|member| member.stays()).count() - 1;
+    let replicas = cluster.replication_factor();
+    if member.votes() && left < replicas && !allow_fewer_replicas {
+        return Err(refuse(format!(
+            "cannot remove node {node}: each shard would have {left} of {replicas} replicas. Add a node first, \
+             or accept that with --allow-fewer-replicas"
+        )));
+    }
     Ok((vec![in_state(member, MemberState::Leaving)], Reply::Done))
 }
 

@@ -28,8 +28,9 @@ impl Default for ShardPlacement {
 }
 
 pub(super) fn set_replicas(cluster: &Cluster, replicas: u8) -> Result<(Vec<Fact>, Reply), Reject> {
-    if !matches!(replicas, 3 | 5) {
-        return Err(Reject::InvalidArgument("a shard has 3 or 5 replicas".into()));
+    let is_single = cluster.members.values().filter(|member| member.stays()).count() == 1;
+    if !(matches!(replicas, 3 | 5) || (replicas == 1 && is_single)) {
+        return Err(Reject::InvalidArgument("a shard has 3 or 5 replicas, or 1 on a single node".into()));
     }
     Ok((follow(cluster, replicas).into_iter().collect(), Reply::Done))
 }
@@ -38,6 +39,8 @@ pub(super) fn set_replicas(cluster: &Cluster, replicas: u8) -> Result<(Vec<Fact>
 pub(super) fn follow(cluster: &Cluster, replicas: u8) -> Option<Fact> {
     let staying = cluster.members.values().filter(|member| member.stays());
     let zones: Zones<'_> = staying.map(|member| (member.info.id, &*member.info.zone)).collect();
+    // One replica is for a single node only.
+    let replicas = if zones.len() > 1 { replicas.max(REPLICAS_DEFAULT) } else { replicas };
     let mut voters = cluster.placement.voters.clone();
     if !zones.is_empty() {
         voters.resize(cluster.slots.shards().len(), BTreeSet::new());

@@ -223,7 +223,8 @@ fn a_node_that_joins_replaces_a_dead_one_of_its_name_or_address() {
 #[test]
 fn nodes_come_and_go_and_their_ids_are_never_used_again() {
     let drain = |node, live: &[NodeId]| Request::Drain { node, live: live.to_vec() };
-    let remove = |node, live: &[NodeId]| Request::Remove { node, live: live.to_vec() };
+    let remove =
+        |node, live: &[NodeId]| Request::Remove { node, live: live.to_vec(), allow_fewer_replicas: true };
     check(
         Cluster::initial(2),
         vec![
@@ -234,6 +235,8 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
             drain(2, &[1, 2, 3]),
             remove(3, &[1, 2, 3]),
             Request::Resume { node: 1 },
+            Request::SetReplicas { replicas: 1 },
+            Request::Remove { node: 3, live: vec![1, 2], allow_fewer_replicas: false },
             remove(3, &[1, 3]),
             remove(3, &[1, 2]),
             remove(3, &[]),
@@ -250,6 +253,8 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
             Request::RaiseFeatureLevel { level: FEATURE_LEVEL + 1 },
             Request::SetReplicas { replicas: 5 },
             Request::SetReplicas { replicas: 2 },
+            Request::SetReplicas { replicas: 1 },
+            Request::Join { node: node(5), live: vec![4] },
         ],
         expect![[r#"
             enroll 3 nodes
@@ -264,16 +269,20 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
             Drain { node: 1, live: [2, 3] }
             Drain { node: 2, live: [1, 2, 3] }
               FailedPrecondition("node 1 is drained already; drain one node at a time")
-            Remove { node: 3, live: [1, 2, 3] }
+            Remove { node: 3, live: [1, 2, 3], allow_fewer_replicas: true }
               FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
             Resume { node: 1 }
               node 1 at Voter
-            Remove { node: 3, live: [1, 3] }
+            SetReplicas { replicas: 1 }
+              InvalidArgument("a shard has 3 or 5 replicas, or 1 on a single node")
+            Remove { node: 3, live: [1, 2], allow_fewer_replicas: false }
+              FailedPrecondition("cannot remove node 3: each shard would have 2 of 3 replicas. Add a node first, or accept that with --allow-fewer-replicas")
+            Remove { node: 3, live: [1, 3], allow_fewer_replicas: true }
               FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
-            Remove { node: 3, live: [1, 2] }
+            Remove { node: 3, live: [1, 2], allow_fewer_replicas: true }
               node 3 at Leaving
               3 replicas on [{1, 2}, {1, 2}]
-            Remove { node: 3, live: [] }
+            Remove { node: 3, live: [], allow_fewer_replicas: true }
             Left { node: 3 }
               node 3 at Removed
             Resume { node: 3 }
@@ -283,16 +292,16 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               3 replicas on [{1, 2, 4}, {1, 2, 4}]
             Drain { node: 4, live: [1, 2, 4] }
               FailedPrecondition("node 4 is joining or leaving, and cannot be drained")
-            Remove { node: 2, live: [1, 2, 4] }
+            Remove { node: 2, live: [1, 2, 4], allow_fewer_replicas: true }
               node 2 at Leaving
               3 replicas on [{1, 4}, {1, 4}]
-            Remove { node: 1, live: [1, 2, 4] }
+            Remove { node: 1, live: [1, 2, 4], allow_fewer_replicas: true }
               FailedPrecondition("node 1 is the last voter")
             Promote { node: 4 }
               node 4 at Voter
             Promote { node: 5 }
               NotFound("node 5 is no member of the cluster")
-            Remove { node: 1, live: [1, 2, 4] }
+            Remove { node: 1, live: [1, 2, 4], allow_fewer_replicas: true }
               node 1 at Leaving
               3 replicas on [{4}, {4}]
             RaiseFeatureLevel { level: 1 }
@@ -301,7 +310,12 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
             SetReplicas { replicas: 5 }
               5 replicas on [{4}, {4}]
             SetReplicas { replicas: 2 }
-              InvalidArgument("a shard has 3 or 5 replicas")
+              InvalidArgument("a shard has 3 or 5 replicas, or 1 on a single node")
+            SetReplicas { replicas: 1 }
+              1 replicas on [{4}, {4}]
+            "n5" joins at 10.0.0.5:7234, alive are [4]
+              node 5 at Learner
+              3 replicas on [{4, 5}, {4, 5}]
         "#]],
     );
 }

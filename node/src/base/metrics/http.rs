@@ -1,8 +1,8 @@
-//! `/metrics`, `/livez` and `/readyz` on their own port.
+//! `/metrics`, `/livez`, `/readyz` and `/clusterz` on their own port.
 //!
 //! Alive means that the process answers; it does not ask for a quorum, or a minority that was cut off
-//! would be killed for no fault of its own. Ready means that the named checks pass: every shard has a
-//! leader and has applied nearly all that is committed, and the node is not about to stop.
+//! would be killed for no fault of its own. Ready means that no other node would serve callers better.
+//! Faults of the cluster, which no load balancer could route around, fail the checks of `/clusterz` instead.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,7 +18,7 @@ use prometheus_client::metrics::{family::Family, gauge::Gauge};
 
 use super::Metrics;
 
-/// The named checks that decide whether the node should get requests.
+/// A list of named checks. A node has one for its readiness, and one for the health of the cluster.
 #[derive(Clone, Default)]
 pub struct Health {
     checks: Arc<Mutex<Vec<(&'static str, Check)>>>,
@@ -33,9 +33,8 @@ impl Health {
     }
 
     /// Reports the checks as figures.
-    pub fn report(&self, metrics: &Metrics) {
-        let help = "1 while a check of /readyz fails";
-        let failing = metrics.add("everlog_check_failing", help, Family::<_, Gauge>::default());
+    pub fn report(&self, metrics: &Metrics, name: &str, help: &str) {
+        let failing = metrics.add(name, help, Family::<_, Gauge>::default());
         // Checks know parts of the node that know the figures.
         let checks = Arc::downgrade(&self.checks);
         metrics.on_scrape(move || {
@@ -44,6 +43,12 @@ impl Health {
                 failing.get_or_create(&[("check", *name)]).set(i64::from(check().is_err()));
             }
         });
+    }
+
+    /// The checks that fail, each with its reason.
+    pub fn failures(&self) -> Vec<(&'static str, String)> {
+        let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        checks.iter().filter_map(|(name, check)| Some((*name, check().err()?))).collect()
     }
 
     /// Whether all checks pass, and a line for each.
@@ -63,28 +68,28 @@ impl Health {
     }
 }
 
-pub fn routes(metrics: Metrics, health: Health) -> Router {
+pub fn routes(metrics: Metrics, readiness: Health, cluster: Health) -> Router {
     Router::new()
-        .route("/metrics", get(read_metrics))
+        .route("/metrics", get(read_metrics).with_state(metrics))
         .route("/livez", get(|| async { "ok\n" }))
-        .route("/readyz", get(read_ready))
-        .with_state((metrics, health))
+        .route("/readyz", get(read_checks).with_state((readiness, "ready")))
+        .route("/clusterz", get(read_checks).with_state((cluster, "healthy")))
 }
 
-async fn read_metrics(State((metrics, _)): State<(Metrics, Health)>) -> impl IntoResponse {
+async fn read_metrics(State(metrics): State<Metrics>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics.text())
 }
 
-async fn read_ready(
-    State((_, health)): State<(Metrics, Health)>,
+async fn read_checks(
+    State((health, good)): State<(Health, &'static str)>,
     RawQuery(query): RawQuery,
 ) -> impl IntoResponse {
     let verbose =
         query.is_some_and(|query| query.split('&').any(|part| part.split('=').next() == Some("verbose")));
     match health.ready() {
-        (true, lines) if verbose => (StatusCode::OK, lines + "ready\n"),
-        (true, _) => (StatusCode::OK, "ready\n".to_owned()),
+        (true, lines) if verbose => (StatusCode::OK, format!("{lines}{good}\n")),
+        (true, _) => (StatusCode::OK, format!("{good}\n")),
         // Who is told no wants to know why, asked or not.
-        (false, lines) => (StatusCode::SERVICE_UNAVAILABLE, lines + "not ready\n"),
+        (false, lines) => (StatusCode::SERVICE_UNAVAILABLE, format!("{lines}not {good}\n")),
     }
 }

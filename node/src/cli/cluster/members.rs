@@ -17,6 +17,8 @@ use crate::shells::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// A command that sees no progress checks so often whether a shard has lost its quorum.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// A command that sees no progress for so long says where to look, and gives up after so long.
 const HINT_AFTER: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(3_600);
@@ -25,6 +27,15 @@ const PATIENCE: Duration = Duration::from_secs(3_600);
 pub(super) struct Target {
     /// The node's number or name.
     node: String,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Removal {
+    #[command(flatten)]
+    target: Target,
+    /// Go on even if fewer nodes remain than the replication factor.
+    #[arg(long)]
+    allow_fewer_replicas: bool,
 }
 
 /// The cluster as one node sees it.
@@ -44,6 +55,12 @@ impl View {
 
     fn find(&self, named: &str) -> Result<&Member> {
         let by_number = self.listed.members.iter().find(|member| named.parse() == Ok(member.info.id));
+        // Nodes without names may share one while their addresses change.
+        let alike = self.listed.members.iter().filter(|member| member.stays() && member.info.name == named);
+        ensure!(
+            by_number.is_some() || alike.count() < 2,
+            "several nodes have the name {named}; use a number"
+        );
         let member =
             by_number.or_else(|| self.listed.members.iter().rfind(|member| member.info.name == named));
         member.with_context(|| format!("no node has the number or name {named}"))
@@ -65,11 +82,12 @@ impl View {
         let (View { status, listed }, moving) = (self, self.moving());
         let (cluster, replicas, level) =
             (&status.cluster_id, listed.placement.replicas, listed.feature_level);
+        let fewest = status.groups.iter().map(|group| group.voters.len()).min().unwrap_or_default();
         let (mut objects, mut lines) = (
             Vec::new(),
             vec![
                 format!(
-                    "cluster {cluster}: {replicas} replicas, {moving} shards moving, feature level {level}"
+                    "cluster {cluster}: {fewest} of {replicas} replicas, {moving} shards moving, feature level {level}"
                 ),
                 format!(
                     "NODE  {:<22} {:<12} {:<22} {:<22} STATE     VOTES IN",
@@ -95,7 +113,8 @@ impl View {
             lines.push(format!("{node:<5} {name:<22} {zone:<12} {peer:<22} {api:<22} {state:<9} {votes} of {all} shards{silence}"));
         }
         let object = json!({
-            "cluster": cluster, "replicas": replicas, "moving": moving, "feature_level": level, "members": objects,
+            "cluster": cluster, "replicas": fewest, "replication_factor": replicas, "moving": moving,
+            "feature_level": level, "members": objects,
         });
         if as_json { format!("{object:#}") } else { lines.join("\n") }
     }
@@ -131,11 +150,12 @@ pub(super) async fn add(address: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn replace(address: &str, old: &Target, name: &str) -> Result<()> {
-    let old = View::fetch(address).await?.find(&old.node)?.info.id;
+pub(super) async fn replace(address: &str, removal: &Removal, name: &str) -> Result<()> {
+    let old = View::fetch(address).await?.find(&removal.target.node)?.info.id;
     let witness = witness(address, old).await?;
+    check_quorums(&witness).await?;
     await_join(&witness, name, Some(old)).await?;
-    remove(&witness, &Target { node: old.to_string() }).await
+    remove(&witness, &Removal { target: Target { node: old.to_string() }, ..*removal }).await
 }
 
 async fn await_join(address: &str, name: &str, not: Option<NodeId>) -> Result<()> {
@@ -155,8 +175,9 @@ async fn await_places(address: &str) -> Result<()> {
     watch(address, |view| (view.moving() > 0).then(|| format!("{} shards are moving", view.moving()))).await
 }
 
-pub(super) async fn remove(address: &str, target: &Target) -> Result<()> {
-    let (node, witness) = change(address, target, MemberRequest::Remove).await?;
+pub(super) async fn remove(address: &str, removal: &Removal) -> Result<()> {
+    let asked = |node| MemberRequest::Remove { node, allow_fewer_replicas: removal.allow_fewer_replicas };
+    let (node, witness) = change(address, &removal.target, asked).await?;
     watch(&witness, |view| {
         let left = view.shards_where(|group| group.voters.contains(&node) || group.learners.contains(&node));
         (!view.status.removed.contains(&node)).then(|| format!("{left} shards still have node {node}"))
@@ -200,7 +221,7 @@ pub(super) async fn upgrade(address: &str) -> Result<()> {
 async fn change(
     address: &str,
     target: &Target,
-    asked: fn(NodeId) -> MemberRequest,
+    asked: impl FnOnce(NodeId) -> MemberRequest,
 ) -> Result<(NodeId, String)> {
     let node = View::fetch(address).await?.find(&target.node)?.info.id;
     let witness = witness(address, node).await?;
@@ -215,16 +236,26 @@ async fn witness(address: &str, node: NodeId) -> Result<String> {
     Ok(best.map_or_else(|| address.to_owned(), |(_, address)| address))
 }
 
-/// Says what is left to do, until nothing is.
+async fn check_quorums(address: &str) -> Result<()> {
+    request(address, NodeMessage::Members(MemberRequest::CheckQuorums)).await.map(drop)
+}
+
+/// Says what is left to do, until nothing is. Fails if the change is stuck without a quorum.
 async fn watch(address: &str, left: impl Fn(&View) -> Option<String>) -> Result<()> {
     let (mut told, mut since, mut is_hinted) = (String::new(), Instant::now(), false);
+    let mut checked = since;
     loop {
         let view =
             View::fetch(address).await.context("a change that has begun goes on without this command")?;
         let Some(left) = left(&view) else { return Ok(()) };
         if left != told {
             say!("{left}");
-            (told, since) = (left, Instant::now());
+            (told, since, is_hinted) = (left, Instant::now(), false);
+        } else if since.max(checked).elapsed() > CHECK_EVERY {
+            check_quorums(address)
+                .await
+                .context("the change is stuck, and goes on when the quorum is back")?;
+            checked = Instant::now();
         } else if since.elapsed() > HINT_AFTER && !std::mem::replace(&mut is_hinted, true) {
             say!(
                 "a shard waits for a node that is down, behind or short of room; see `everlog cluster status`"

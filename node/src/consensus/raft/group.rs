@@ -136,7 +136,7 @@ pub enum TransferError {
     Silent { to: u64 },
     #[error("node {to} does not answer, or is about to stop")]
     Unwilling { to: u64 },
-    #[error("node {to} did not take over group {group} in time")]
+    #[error("node {to} did not take over in time")]
     Timeout { group: u64, to: u64 },
     #[error("group {group} has stopped on this node")]
     Fatal { group: u64 },

@@ -100,23 +100,32 @@ impl Membership {
 }
 
 impl Group {
-    pub fn membership(&self) -> Membership {
+    /// The members that are at most so far behind and have answered lately. Only the leader knows of others.
+    pub fn caught_up(&self, lag_max: u64, silence_max: Duration) -> BTreeSet<u64> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        let (stored, last) = (&metrics.membership_config, metrics.last_log_index.unwrap_or_default());
+        let last = metrics.last_log_index.unwrap_or_default();
         let is_heard = |node: &u64| {
             let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(node)?.as_ref());
-            heard.is_some_and(|at| at.elapsed() <= SILENCE_MAX)
+            heard.is_some_and(|at| at.elapsed() <= silence_max)
         };
         let level = metrics.replication.iter().flatten().filter(|(node, matched)| {
-            is_heard(node) && matched.is_some_and(|matched| matched.index + LAG_MAX >= last)
+            is_heard(node) && matched.is_some_and(|matched| matched.index + lag_max >= last)
         });
+        level.map(|(node, _)| *node).chain([metrics.id]).collect()
+    }
+
+    pub fn membership(&self) -> Membership {
+        let level = self.caught_up(LAG_MAX, SILENCE_MAX);
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let stored = &metrics.membership_config;
         Membership {
             voters: stored.membership().voter_ids().collect(),
             learners: stored.membership().learner_ids().collect(),
             is_joint: stored.membership().get_joint_config().len() > 1,
             is_committed: stored.log_id().is_some() && *stored.log_id() <= metrics.last_applied,
-            level: level.map(|(node, _)| *node).chain([metrics.id]).collect(),
+            level,
         }
     }
 

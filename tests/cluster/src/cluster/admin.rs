@@ -22,8 +22,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// they made of them. Returns how many shards were compared.
 pub async fn compare_replicas(cluster: &Cluster) -> Result<usize> {
     let deadline = Instant::now() + CATCH_UP_LIMIT;
-    let (nodes, replicas) =
-        (cluster.members().count(), members(cluster).await?["replicas"].as_u64().unwrap_or(0) as usize);
+    let (nodes, replicas) = (
+        cluster.members().count(),
+        members(cluster).await?["replication_factor"].as_u64().unwrap_or(0) as usize,
+    );
     loop {
         let shards = hashes(cluster).await?;
         ensure!(!shards.is_empty(), "`everlog cluster hashes` shows no shards");
@@ -51,7 +53,7 @@ pub async fn members(cluster: &Cluster) -> Result<Value> {
 
 /// Removes the node of a machine by its name or number, and waits until it has stopped.
 pub async fn remove(cluster: &mut Cluster, id: usize, name: &str) -> Result<()> {
-    run(cluster, &["remove", name]).await?;
+    run(cluster, &["remove", name, "--allow-fewer-replicas"]).await?;
     cluster.node(id).wait_ended(COMMAND_LIMIT)?;
     cluster.node(id).has_left = true;
     Ok(())

@@ -161,6 +161,11 @@ impl Node {
         self.signal(Signal::STOP)
     }
 
+    /// Requests a reload (SIGHUP).
+    pub fn reload(&self) -> Result<()> {
+        self.signal(Signal::HUP)
+    }
+
     /// A stopped process goes on as if no time had passed (SIGCONT).
     pub fn go_on(&self) -> Result<()> {
         self.signal(Signal::CONT)

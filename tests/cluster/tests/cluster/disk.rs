@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use everlog_cluster_tests::{
     api::{Api, NAMESPACE},
-    cluster::{Cluster, SmallDisk, binary, small_disk},
+    cluster::{Cluster, SmallDisk, admin, binary, small_disk},
     scenario::Load,
     unique::unique,
 };
@@ -48,6 +48,8 @@ async fn a_node_of_three() -> Result<()> {
     let log = cluster.node(full).log_tail();
     ensure!(log.contains("no room is left on the disk"), "it does not say why");
     ensure!(!log.contains("damaged"), "nothing is damaged");
+    let errors = std::fs::read_to_string(cluster.node(full).log_file())?.matches("ERROR").count();
+    ensure!(errors <= 10, "one full disk wrote {errors} errors");
     let before = load.recorder.operations().len();
     load.run(AFTER).await;
     ensure!(load.recorder.operations().len() > before, "the others do not go on");
@@ -73,6 +75,8 @@ async fn all_nodes_that_are_nearly_full() -> Result<()> {
     let refused = until(async || start(&api, &unique("more")).await.err()).await?;
     ensure!(refused.code() == Code::ResourceExhausted, "it is refused with {refused}");
     ensure!(refused.message().contains("nearly full"), "it does not say why: {refused}");
+    let status = admin::run(&cluster, &["status"]).await;
+    admin::refused(status, "new work is rejected")?;
     let terminate = TerminateWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
         workflow_execution: Some(WorkflowExecution { workflow_id: before, run_id: String::new() }),

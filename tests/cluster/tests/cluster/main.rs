@@ -10,6 +10,7 @@ mod damage;
 mod disk;
 mod folder;
 mod fuzz;
+mod health;
 mod kill;
 mod limits;
 mod lost_tasks;

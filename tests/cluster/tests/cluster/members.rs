@@ -89,8 +89,13 @@ async fn every_disk_is_replaced_while_nodes_die() -> Result<()> {
 async fn one_node_is_left_and_its_old_copy_does_not_go_on_alone() -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     wait_voters(&cluster).await?;
+    refused(admin::run(&cluster, &["remove", "3"]).await, "--allow-fewer-replicas")?;
     remove(&mut cluster, 3, "3").await?;
     remove(&mut cluster, 1, "1").await?;
+    refused(admin::run(&cluster, &["status"]).await, "under-replicated")?;
+    ensure!(admin::run(&cluster, &["members"]).await?.contains("1 of 3 replicas"));
+    admin::run(&cluster, &["replicas", "1"]).await?;
+    admin::run(&cluster, &["status"]).await?;
     refused(admin::run(&cluster, &["remove", "2"]).await, "the last voter")?;
     cluster.node(2).terminate(END_LIMIT)?;
     let (data, copy) = (cluster.node(2).data_dir(), cluster.node(2).folder.join("copy"));

@@ -1,0 +1,112 @@
+//! The log of the process: its filter, which a reload can replace, and the rule that one event is one line.
+
+use std::{
+    collections::HashMap,
+    fmt::Write as _,
+    sync::{Mutex, OnceLock, PoisonError},
+    time::{Duration, Instant},
+};
+
+use tracing::{Event, Level, Subscriber, callsite::Identifier, field::Field};
+use tracing_subscriber::{
+    EnvFilter, Layer, Registry,
+    layer::{Context, SubscriberExt as _},
+    reload,
+    util::SubscriberInitExt as _,
+};
+
+use crate::base::config::{self, LogFormat};
+
+/// A line that returns after so long a pause reports a new event.
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+const LINES_MAX: usize = 1_000;
+
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+
+/// The filter for a `log.level`. A library is quiet unless the level names it.
+pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
+    let filter =
+        EnvFilter::try_new(level).map_err(|error| anyhow::anyhow!("log.level `{level}`: {error}"))?;
+    // openraft reports one failure for each group, each write in flight and each of its layers. The node itself reports
+    // why a group has stopped. A connection that is refused is no news, and of one that broke the protocol the port
+    // tells, with the caller's address.
+    let quiet = ["openraft=off", "h2=error", "hyper=warn", "tower=warn", "sled=warn"];
+    quiet
+        .into_iter()
+        .filter(|quiet| !level.contains(quiet.split('=').next().unwrap_or_default()))
+        .try_fold(filter, |filter, quiet| Ok(filter.add_directive(quiet.parse()?)))
+}
+
+/// Sends the log to the standard error. A second call changes nothing, as in tests.
+pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
+    let (filter, handle) = reload::Layer::new(filter(&log.level)?);
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
+    let lines = match log.format {
+        LogFormat::Text => lines.with_target(false).boxed(),
+        LogFormat::Json => lines.json().boxed(),
+    };
+    if tracing_subscriber::registry().with(filter).with(Repeats::default()).with(lines).try_init().is_ok() {
+        FILTER.get_or_init(|| handle);
+    }
+    Ok(())
+}
+
+pub(super) fn set_filter(filter: EnvFilter) -> anyhow::Result<()> {
+    FILTER.get().map_or(Ok(()), |handle| Ok(handle.reload(filter)?))
+}
+
+/// Drops a warning or an error that only repeats an earlier one: for a retry, or for another shard.
+#[derive(Default)]
+struct Repeats {
+    last_seen: Mutex<HashMap<(Identifier, String), Instant>>,
+}
+
+impl Repeats {
+    fn is_new(&self, event: &Event<'_>, now: Instant) -> bool {
+        let mut text = String::new();
+        event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
+            if !matches!(field.name(), "group" | "shard") {
+                let _ = write!(text, "{value:?} ");
+            }
+        });
+        let mut last_seen = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_seen.len() >= LINES_MAX {
+            last_seen.clear();
+        }
+        last_seen.insert((event.metadata().callsite(), text), now).is_none_or(|at| now - at >= PAUSE_MIN)
+    }
+}
+
+impl<S: Subscriber> Layer<S> for Repeats {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        *event.metadata().level() > Level::WARN || self.is_new(event, Instant::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Seek as _};
+
+    use super::*;
+
+    #[test]
+    fn one_event_is_one_line() {
+        let mut file = tempfile::tempfile().unwrap();
+        let lines = tracing_subscriber::fmt::layer().with_writer(file.try_clone().unwrap());
+        let log = tracing_subscriber::registry().with(filter("info").unwrap()).with(Repeats::default());
+        tracing::subscriber::with_default(log.with(lines), || {
+            for (node, group) in [(2, 0), (2, 1), (3, 0), (2, 0)] {
+                tracing::error!(target: "openraft::core::raft_core", group, "storage error");
+                tracing::warn!(node, group, "no answer");
+                tracing::info!(group, "new leader");
+            }
+        });
+        let mut text = String::new();
+        file.rewind().and_then(|()| file.read_to_string(&mut text)).unwrap();
+        assert_eq!(
+            ["storage error", "no answer", "new leader"].map(|it| text.matches(it).count()),
+            [0, 2, 4]
+        );
+    }
+}

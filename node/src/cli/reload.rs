@@ -1,0 +1,73 @@
+//! SIGHUP: a node reads its configuration and its files for TLS again, and goes on.
+
+use std::collections::BTreeSet;
+
+use tokio::{
+    runtime::Runtime,
+    signal::unix::{Signal, SignalKind, signal},
+};
+use toml::Value;
+
+use super::log;
+use crate::{
+    base::{config::Config, tls},
+    host::{self, Application as _},
+    shells::everlog::Everlog,
+};
+
+/// The signals that request a reload.
+pub(super) struct Hangups(Signal);
+
+impl Hangups {
+    /// From now on SIGHUP does not kill the process.
+    pub(super) fn catch(runtime: &Runtime) -> std::io::Result<Hangups> {
+        let _inside = runtime.enter();
+        signal(SignalKind::hangup()).map(Hangups)
+    }
+
+    /// Reloads on each signal, also on one that came before. `load` reads the configuration again.
+    pub(super) fn reload(
+        mut self,
+        runtime: &Runtime,
+        running: Config,
+        load: impl Fn() -> anyhow::Result<Config> + Send + 'static,
+    ) {
+        runtime.spawn(async move {
+            while self.0.recv().await.is_some() {
+                match tokio::task::block_in_place(|| apply(&running, &load()?)) {
+                    Ok(keys) if keys.is_empty() => tracing::info!("reloaded the TLS files and log.level"),
+                    Ok(keys) => {
+                        tracing::warn!(
+                            ?keys,
+                            "reloaded the TLS files and log.level; other changed keys need a restart"
+                        );
+                    }
+                    Err(error) => tracing::error!("the reload is rejected, and changes nothing: {error:#}"),
+                }
+            }
+        });
+    }
+}
+
+/// Applies what can change while the node runs, if all is valid. Returns the other keys that have changed.
+fn apply(running: &Config, new: &Config) -> anyhow::Result<BTreeSet<String>> {
+    Everlog::default().check(new)?;
+    host::load_tls(running)?;
+    let mut keys = BTreeSet::new();
+    changed("", Some(&Value::try_from(running)?), Some(&Value::try_from(new)?), &mut keys);
+    keys.remove("log.level");
+    log::set_filter(log::filter(&new.log.level)?)?;
+    tls::reload();
+    Ok(keys)
+}
+
+/// Collects the keys at or below `key` whose values differ.
+fn changed(key: &str, old: Option<&Value>, new: Option<&Value>, keys: &mut BTreeSet<String>) {
+    if let (Some(Value::Table(old)), Some(Value::Table(new))) = (old, new) {
+        for name in old.keys().chain(new.keys()) {
+            changed(format!("{key}.{name}").trim_start_matches('.'), old.get(name), new.get(name), keys);
+        }
+    } else if old != new {
+        keys.insert(key.to_owned());
+    }
+}
