@@ -221,9 +221,11 @@ pub async fn run(
         peer_connections_max: shares.peer,
     };
     let mut stop = std::pin::pin!(stop);
+    let mut locating = std::pin::pin!(neighbours::locate(&config.join, &peers));
     let (store, groups, peer_port) = tokio::select! {
         opened = opening.open(peer_port) => opened?,
         () = &mut stop => return Ok(()),
+        () = &mut locating => return Ok(()),
     };
     metrics::store::report(&metrics, store.clone());
     let fitness = Fitness::default();
@@ -351,7 +353,7 @@ pub async fn run(
         formed = formed_for_ever => formed.err().map(anyhow::Error::from),
         error = recovering => Some(error.into()),
         removed = neighbours::watch(&folder, &peers, &fitness) => removed.err().map(anyhow::Error::from),
-        () = neighbours::locate(&config.join, &peers) => None,
+        () = locating => None,
         () = reach.compare(&groups, &peers) => None,
         () = node.expiry.watch(&metrics) => None,
         () = balancing => None,

@@ -49,6 +49,13 @@ pub(super) fn check_cluster(node: &Node) {
     checks.check("damage", move || store.damage().map_or(Ok(()), Err));
     let expiry = node.expiry.clone();
     checks.check("expiry", move || expiry.check());
+    let store = node.store.clone();
+    checks.check("damage", move || match store.damage() {
+        Some(why) => Err(format!(
+            "{why}. The node is refilled once the others hold every shard; if they cannot, see `everlog cluster recover --help`"
+        )),
+        None => Ok(()),
+    });
 }
 
 /// Adds the checks of `/readyz`.
