@@ -45,8 +45,6 @@ pub(super) fn check_cluster(node: &Node) {
         true => Err("new work is rejected: disks are nearly full. Free some space, or add nodes".to_owned()),
         false => Ok(()),
     });
-    let store = node.store.clone();
-    checks.check("damage", move || store.damage().map_or(Ok(()), Err));
     let expiry = node.expiry.clone();
     checks.check("expiry", move || expiry.check());
     let store = node.store.clone();
