@@ -9,6 +9,7 @@ use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
 use futures::Stream;
 use openraft::RaftLogReader as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::storage::RaftLogStorage as _;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -125,9 +126,11 @@ impl Filling<'_> {
     /// The member's position, if the log has all that it lacks.
     async fn reached_by_log(&mut self, reply: &SnapshotReply) -> io::Result<Option<LogIdOf<C>>> {
         let Some(position) = reply.position.map(wire::log_id_back) else { return Ok(None) };
-        let next = position.index + 1;
-        let is_reached = Some(position) >= self.wanted
-            || !self.connection.log.try_get_log_entries(next..=next).await?.is_empty();
+        // The log must have that very entry, or begin right after it.
+        let log = &mut self.connection.log;
+        let own = log.try_get_log_entries(position.index..=position.index).await?.pop();
+        let own = own.map(|entry| entry.log_id).or(log.get_log_state().await?.last_purged_log_id);
+        let is_reached = Some(position) >= self.wanted || own == Some(position);
         Ok(is_reached.then_some(position))
     }
 
