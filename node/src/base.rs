@@ -11,6 +11,7 @@ pub mod fitness;
 pub mod metrics;
 pub(crate) mod status;
 pub mod time_skipping;
+pub mod time_slice;
 pub mod tls;
 pub mod traces;
 

@@ -453,8 +453,8 @@ pub(crate) fn check_ports(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the store in `path`, which is the data directory or its quarantine, on a thread that may block: after a kill the
-/// tables' file takes seconds.
+/// Opens the store in `path`, which is the data directory or its quarantine, on a thread that may block: after a kill
+/// the tables' file takes seconds.
 pub(crate) async fn open_store(
     config: &Config,
     folder: &Folder,

@@ -132,7 +132,8 @@ pub struct StoreMetrics {
     pub merged_bytes: u64,
     /// Rows that have come to rest in sled.
     pub settled_rows: u64,
-    /// Bytes that the scrub has verified, its complete passes, and the Unix time in seconds at which the last one ended.
+    /// Bytes that the scrub has verified, its complete passes, and the Unix time in seconds at which the last one
+    /// ended.
     pub scrubbed_bytes: u64,
     pub scrub_passes: u64,
     pub scrub_ended: u64,
@@ -345,8 +346,8 @@ impl Store {
         self.inner.running_hashes().get(&group).map(|running| running.since(since)).unwrap_or_default()
     }
 
-    /// The greatest vote that a group has saved, and the last entry that it has in its log or in its rows. Neither waits
-    /// for the group, which may hang with the disk.
+    /// The greatest vote that a group has saved, and the last entry that it has in its log or in its rows. Neither
+    /// waits for the group, which may hang with the disk.
     pub fn hard_state(&self, group: u64) -> (Option<VoteOf<Types>>, Option<LogIdOf<Types>>) {
         let log = self.inner.groups().get(&group).cloned();
         let (vote, last) = log.map(|log| (log.vote(), log.last())).unwrap_or_default();

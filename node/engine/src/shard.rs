@@ -20,7 +20,10 @@ mod stories;
 mod workflow;
 mod world;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -111,8 +114,10 @@ pub enum Input {
         run: RunKey,
     },
     NoRoom(NoRoom),
-    /// Queues have moved to other nodes: everything owed is offered again.
-    QueuesMoved,
+    /// The queues of these slots may have moved to another node: their pending tasks are offered again.
+    QueuesMoved {
+        slots: Arc<BTreeSet<u16>>,
+    },
 }
 
 impl Input {
@@ -356,11 +361,11 @@ impl Shard {
                 self.kinds.standalones.refused(now, &activity, &run.run_id, proposer);
             }
             Input::NoRoom(refusal) => self.hold(now, refusal),
-            Input::QueuesMoved => {
+            Input::QueuesMoved { slots } => {
                 self.held_back.moved(now);
-                self.kinds.workflows.forget_offers(now, proposer);
-                self.kinds.standalones.forget_offers(now, proposer);
-                self.kinds.semaphores.forget_offers(now, proposer);
+                self.kinds.workflows.forget_offers(now, &slots, proposer);
+                self.kinds.standalones.forget_offers(now, &slots, proposer);
+                self.kinds.semaphores.forget_offers(now, &slots, proposer);
             }
         }
     }

@@ -74,7 +74,8 @@ enum Command {
     Drain(members::Target),
     /// Let a drained node lead again.
     Resume(members::Target),
-    /// Make a new cluster of one stopped node, when the quorum is gone for good or its data is damaged. Writes may be lost.
+    /// Make a new cluster of one stopped node, when the quorum is gone for good or its data is damaged. Writes may be
+    /// lost.
     Recover(recover::Options),
     /// Let a node whose data directory is a complete copy vote again, without waiting for absent nodes.
     Vouch(vouch::Options),

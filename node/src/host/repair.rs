@@ -1,9 +1,9 @@
 //! Repair of a damaged store: it is quarantined, and the other members refill the node.
 //!
 //! Members may share a bug or a bad batch of disks, so damage here says nothing about the others. The store stays in
-//! place until a [survey](Survey::check_replaceable) has shown that they hold every shard. Until then a store with latent
-//! damage goes on serving, and a node with fatal damage *stands by*: it answers status requests and nothing else.
-//! The quarantined store stays in the data directory, where `everlog cluster recover` finds it.
+//! place until a [survey](Survey::check_replaceable) has shown that they hold every shard. Until then a store with
+//! latent damage goes on serving, and a node with fatal damage *stands by*: it answers status requests and nothing
+//! else. The quarantined store stays in the data directory, where `everlog cluster recover` finds it.
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 

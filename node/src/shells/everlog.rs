@@ -1,7 +1,7 @@
 //! Everlog as a guest of the node: the machine, the shards, the queues and the public API, put together.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -133,7 +133,8 @@ impl Application for Everlog {
         context.install(shards.clone(), queues.clone());
         let mut tasks = Vec::new();
         for group in node.groups.iter() {
-            let follow = follow_leaders(group.leadership(), shards.clone(), queues.clone());
+            let own = Arc::new(slots.slots_of(group.id() as u16).collect());
+            let follow = follow_leaders(group.leadership(), own, shards.clone(), queues.clone());
             tasks.push(("what follows the leaders", tokio::spawn(follow)));
         }
         if !node.config.backup.target.is_empty() {
@@ -358,9 +359,10 @@ impl QueueConcurrency {
     }
 }
 
-/// Queues live with the leaders of shards: when a leader changes, what is owed is offered again.
+/// Queues live with the leaders of shards: when a leader changes, the tasks of its queues are offered again.
 async fn follow_leaders(
     mut leadership: tokio::sync::watch::Receiver<crate::consensus::raft::Leadership>,
+    slots: Arc<BTreeSet<u16>>,
     shards: Vec<shard::ShardHandle>,
     queues: queue::QueuesHandle,
 ) {
@@ -368,7 +370,7 @@ async fn follow_leaders(
         leadership.borrow_and_update();
         queues.moved().await;
         for shard in &shards {
-            shard.queues_moved();
+            shard.queues_moved(slots.clone());
         }
     }
 }

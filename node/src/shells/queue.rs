@@ -25,7 +25,7 @@ use tokio::{
 
 use crate::{
     api::backend::{Delivery, NexusAnswered, WorkerShutdown},
-    base::clock::Clock,
+    base::{clock::Clock, time_slice::TimeSlice},
     shells::{
         context::NodeContext,
         messages::{self, HandedOut, NodeMessage, NodeReply},
@@ -41,6 +41,8 @@ use nexus::NexusRequests;
 
 /// Messages that may wait for the queues of a node.
 const INBOX_MAX: usize = 64 * 1024;
+/// Messages taken in one turn.
+const TURN_MESSAGES_MAX: usize = 1024;
 /// Offers and takes on their way to other nodes.
 const REMOTE_CALLS_MAX: usize = 4096;
 /// A take that was not answered is repeated for so long, with such pauses. Its poller waits meanwhile.
@@ -297,7 +299,7 @@ impl Shell {
         let mut deployments = self.context.deployments.changes();
         let mut cluster = self.context.cluster.clone();
         let mut settings = Arc::default();
-        let mut is_followed = true;
+        let (mut is_followed, mut time_slice) = (true, TimeSlice::default());
         let mut report = tokio::time::interval(REPORT_EVERY);
         report.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -319,17 +321,19 @@ impl Shell {
                 () = &mut alarm => self.queues.expire(self.clock.time()),
                 changed = cluster.changed(), if is_followed => is_followed = changed.is_ok(),
             }
+            let began = Instant::now();
             let latest = cluster.borrow_and_update().task_queues.clone();
             if !Arc::ptr_eq(&settings, &latest) {
                 settings = latest;
                 self.queues.configure(self.clock.time(), configs(&settings));
             }
-            while let Ok(message) = inbox.try_recv() {
+            for message in std::iter::from_fn(|| inbox.try_recv().ok()).take(TURN_MESSAGES_MAX) {
                 self.handle(message);
             }
             while let Some(output) = self.queues.poll_output() {
                 self.carry_out(output);
             }
+            time_slice.spend(began).await;
         }
     }
 

@@ -7,7 +7,7 @@
 mod world;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -41,6 +41,7 @@ use crate::{
         audit,
         clock::Clock,
         metrics::Metrics,
+        time_slice::TimeSlice,
         traces::{Commit, ShardSpan},
     },
     consensus::raft::{Group, ProposeError},
@@ -72,7 +73,7 @@ enum Message {
         run: RunKey,
     },
     NoRoom(NoRoom),
-    QueuesMoved,
+    QueuesMoved(Arc<BTreeSet<u16>>),
     /// The clock has jumped.
     Look,
     /// No turn ends before this moment.
@@ -171,9 +172,9 @@ impl ShardHandle {
         self.inbox.closed().await;
     }
 
-    /// Queues may have moved to other nodes.
-    pub fn queues_moved(&self) {
-        let _ = self.inbox.try_send(Message::QueuesMoved);
+    /// The queues of these slots may have moved to another node.
+    pub fn queues_moved(&self, slots: Arc<BTreeSet<u16>>) {
+        let _ = self.inbox.try_send(Message::QueuesMoved(slots));
     }
 }
 
@@ -244,6 +245,7 @@ impl Shell {
         // An alarm that rings too early costs less than one that is set again in every turn.
         let alarm = tokio::time::sleep(IDLE_WAKE);
         tokio::pin!(alarm);
+        let mut time_slice = TimeSlice::default();
         loop {
             let wake = self.held_until.unwrap_or_else(|| Instant::now() + self.until_wake());
             if wake < alarm.deadline() || alarm.is_elapsed() {
@@ -286,6 +288,7 @@ impl Shell {
                 }
                 () = &mut alarm => {}
             }
+            let began = Instant::now();
             // Whatever else has arrived belongs to the same turn.
             while let Ok(message) = inbox.try_recv() {
                 messages.push(message);
@@ -319,7 +322,10 @@ impl Shell {
                     }
                     Message::OfferRefused { run } => Input::OfferRefused { run },
                     Message::NoRoom(refusal) => Input::NoRoom(refusal),
-                    Message::QueuesMoved => Input::QueuesMoved,
+                    Message::QueuesMoved(slots) => {
+                        self.input(Input::QueuesMoved { slots });
+                        continue;
+                    }
                     Message::Look => continue,
                     Message::Hold(until) => {
                         self.held_until = Some(until);
@@ -338,12 +344,13 @@ impl Shell {
                 self.scanning_if(self.shard.is_taking_over(), |shard, now, world| shard.end_turn(now, world));
             }
             self.carry_out();
+            time_slice.spend(began).await;
         }
     }
 
     fn input(&mut self, input: Input) {
-        let is_lead = matches!(input, Input::Lead { .. });
-        self.scanning_if(is_lead, |shard, now, world| shard.handle(now, input, world));
+        let is_scan = matches!(input, Input::Lead { .. } | Input::QueuesMoved { .. });
+        self.scanning_if(is_scan, |shard, now, world| shard.handle(now, input, world));
     }
 
     /// Runs a step of the shard. A new leader's scans take long even from memory, and many shards get a new leader at

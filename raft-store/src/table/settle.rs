@@ -75,8 +75,8 @@ impl Settler {
         self.scrubber.step(&*self.base)
     }
 
-    /// Makes the checksum that of the rows as they are. An interrupted move of the oldest table is done again, since its
-    /// note counts on the old checksum and the old blocks.
+    /// Makes the checksum that of the rows as they are. An interrupted move of the oldest table is done again, since
+    /// its note counts on the old checksum and the old blocks.
     pub(crate) fn accept(&self, oldest: Option<&SsTable>) -> Result<(), Error> {
         let all = keys::all_user();
         let checksum = Checksum::of_range(&*self.base, &all.from, &all.to)?;

@@ -336,9 +336,10 @@ impl Sim {
             leaders[usize::from(slot) * shards / usize::from(everlog_engine::base::key::SLOTS)] != Some(node)
         });
         self.drain_queues(node);
+        let slots = std::sync::Arc::new((0..everlog_engine::base::key::SLOTS).collect());
         for shard in 0..shards {
             if self.nodes[node].shells[shard].leads_in.is_some() {
-                self.push_input(node, shard, Input::QueuesMoved);
+                self.push_input(node, shard, Input::QueuesMoved { slots: std::sync::Arc::clone(&slots) });
             }
         }
     }

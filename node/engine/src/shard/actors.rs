@@ -643,13 +643,18 @@ impl<A: Actor> Actors<A> {
         self.touch(now, key, proposer);
     }
 
-    /// Queues have moved: everything is to be offered anew, now.
-    pub(super) fn forget_offers(&mut self, now: Time, proposer: &mut Proposer) {
-        for key in self.parked.keys().cloned().collect::<Vec<_>>() {
-            let Some(parked) = self.parked.get_mut(&key) else { continue };
-            if parked.runs.iter_mut().fold(false, |had, (_, parked)| parked.forget_offers(now) || had) {
-                self.look_at(key, now);
-            }
+    /// The queues of some slots have moved: their tasks are to be offered anew, now. Other backlogs are left alone, or
+    /// each election would cost as much as all of them, and cause the next.
+    pub(super) fn forget_offers(&mut self, now: Time, slots: &BTreeSet<u16>, proposer: &mut Proposer) {
+        let moved = self.parked.iter_mut().filter_map(|(key, parked)| {
+            let had = parked
+                .runs
+                .iter_mut()
+                .fold(false, |had, (_, parked)| parked.forget_offers(now, slots) || had);
+            had.then(|| key.clone())
+        });
+        for key in moved.collect::<Vec<_>>() {
+            self.look_at(key, now);
         }
         for key in self.active.keys().cloned().collect::<Vec<_>>() {
             let active = self.active.get_mut(&key).into_iter();

@@ -4,11 +4,14 @@
 //! repeated, at growing intervals; a queue that has the task already ignores the repetition. Messages to
 //! other workflows and calls of Nexus handlers are repeated likewise: the receiver or its answer may be lost.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{Offer, OfferedTask};
 use crate::{
-    base::time::Time,
+    base::{key::slot, time::Time},
     runs::message::{Message, Subject},
 };
 
@@ -217,11 +220,13 @@ impl Parked {
         self.offered.is_empty() && self.sent.is_empty()
     }
 
-    /// Everything but calls is to be said anew, now. Whether there is any of that.
-    pub(super) fn forget_offers(&mut self, now: Time) -> bool {
+    /// Messages, and offers to the queues of these slots, are to be sent anew, now. Whether there are any.
+    pub(super) fn forget_offers(&mut self, now: Time, slots: &BTreeSet<u16>) -> bool {
+        let has_moved = |offer: &Offer| slots.contains(&slot(&offer.run.workflow.namespace_id, &offer.queue));
+        let offered = self.offered.iter_mut().filter(|offered| has_moved(&offered.offer));
         let messages =
             self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, backoff)| backoff);
-        let backoff = self.offered.iter_mut().map(|offered| &mut offered.backoff).chain(messages);
+        let backoff = offered.map(|offered| &mut offered.backoff).chain(messages);
         backoff.map(|backoff| *backoff = Backoff { again_at: now, times: 0 }).count() > 0
     }
 }

@@ -18,7 +18,7 @@ use expect_test::expect;
 use prost::Message;
 
 use super::{
-    ACTORS_IDLE_MAX, ENTRY_BYTES_FULL, ENTRY_FACTS_MAX, Input, Output, Shard,
+    ACTORS_IDLE_MAX, ENTRY_BYTES_FULL, ENTRY_FACTS_MAX, Input, Offer, Output, Shard,
     actors::{WOKEN_MAX, WOKEN_PATIENCE},
     proposer::ENTRY_OUTPUT_BYTES_FULL,
 };
@@ -459,6 +459,29 @@ fn a_new_leader_serves_calls_before_it_has_offered_all_tasks() {
         );
     }
     assert_eq!(turns, [64, 64, 64, 64, 44]);
+}
+
+#[test]
+fn a_change_of_leader_repeats_only_the_offers_to_its_queues() {
+    let mut story = Story::new(Limits::default());
+    tell_each(&mut story, 20, &["start ID queue=ID"]);
+    let (mut shard, now) = (Shard::new((0..SLOTS).collect()), story.waits_since("order-19").expect("a task"));
+    let mut offers_after = |input| {
+        shard.handle(now, input, &story.tables);
+        let mut offers = Vec::new();
+        while shard.wake_at().is_some_and(|at| at <= now) {
+            shard.end_turn(now, &story.tables);
+            while let Some(Output::Offer(offer)) = shard.poll() {
+                offers.push(offer);
+            }
+        }
+        offers
+    };
+    let all = offers_after(Input::Lead { term: 2, seed: 7 });
+    assert_eq!(all.len(), 20);
+    let slot_of = |offer: &Offer| crate::base::key::slot(&offer.run.workflow.namespace_id, &offer.queue);
+    let again = offers_after(Input::QueuesMoved { slots: std::sync::Arc::new([slot_of(&all[3])].into()) });
+    assert_eq!(again.iter().map(|offer| &offer.queue).collect::<Vec<_>>(), [&all[3].queue]);
 }
 
 /// A state holds payloads. It is read only to activate its workflow.

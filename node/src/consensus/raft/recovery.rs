@@ -20,17 +20,17 @@
 //!
 //! # Safety
 //!
-//! *Nothing committed is lost*: the entry was on a quorum, so by the premise a voter that lost nothing still has it, and
-//! every log that is at least as advanced as that voter's contains it. *Nobody is elected twice*: whoever this member
-//! voted for has kept that vote and was asked, or has lost it and is no candidate any more. For this a quorum of answers
-//! is not enough: with five voters, the one that did not answer could be the candidate.
+//! *Nothing committed is lost*: the entry was on a quorum, so by the premise a voter that lost nothing still has it,
+//! and every log that is at least as advanced as that voter's contains it. *Nobody is elected twice*: whoever this
+//! member voted for has kept that vote and was asked, or has lost it and is no candidate any more. For this a quorum of
+//! answers is not enough: with five voters, the one that did not answer could be the candidate.
 //!
 //! # Waivers
 //!
 //! A [`Waiver`] takes a member's data for complete without proof: an operator vouches for it, or the directories of all
 //! members are copies, so that no better data can be found. Writes may be lost then, so a waiver begins a new
-//! [`Timeline`], whose terms lie far above the old ones. A directory from another timeline is never merged into this one:
-//! it is quarantined, and its node is refilled.
+//! [`Timeline`], whose terms lie far above the old ones. A directory from another timeline is never merged into this
+//! one: it is quarantined, and its node is refilled.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! A survey of the other members, and the check of the premise on which [recovery](super::recovery) rests.
 //!
-//! A member is a *witness* for a shard if it has certainly kept its vote and its log there, or if its copy was accepted.
-//! Every committed entry was on a quorum of the shard's voters. So it is on a witness, unless the voters that are no
-//! witnesses are themselves a quorum. Then the shard is *at risk*, and no answer proves anything.
+//! A member is a *witness* for a shard if it has certainly kept its vote and its log there, or if its copy was
+//! accepted. Every committed entry was on a quorum of the shard's voters. So it is on a witness, unless the voters that
+//! are no witnesses are themselves a quorum. Then the shard is *at risk*, and no answer proves anything.
 //!
-//! The voters that count are those in the most advanced log, both sets of a joint consensus. A later configuration could
-//! not have been committed without a quorum of them, so a witness would know it.
+//! The voters that count are those in the most advanced log, both sets of a joint consensus. A later configuration
+//! could not have been committed without a quorum of them, so a witness would know it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

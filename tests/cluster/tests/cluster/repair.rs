@@ -302,6 +302,23 @@ async fn an_operator_vouches_for_a_copy_while_another_node_is_away() -> Result<(
     cluster.passed()
 }
 
+/// The node that was away has applied entries that the others have since replaced.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vouch_for_an_older_copy_leaves_no_replicas_that_differ() -> Result<()> {
+    let (past, mut cluster) = (Past::new().await?, Cluster::stopped(SETTINGS)?);
+    past.start_all(&mut cluster, [Away, OlderCopy, Intact])?;
+    until("the nodes wait", async || Ok(waits(&cluster, [Away, OlderCopy, Intact]).await)).await?;
+    admin::run(&cluster, &["vouch", "2", "--confirm"]).await?;
+    until("the copy is ready", async || Ok(readiness(&cluster, 2).await.0)).await?;
+    write(&cluster).await?;
+    cluster.node(1).start()?;
+    let kept = cluster.node(1).data_dir().join("damaged-1/log");
+    until("the newer data is kept", async || Ok(kept.exists())).await?;
+    cluster.wait_ready().await?;
+    admin::compare_replicas(&cluster).await?;
+    cluster.passed()
+}
+
 /// Its log and theirs have different entries at the same indexes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_directory_is_quarantined_when_the_others_went_on_from_copies() -> Result<()> {
