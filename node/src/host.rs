@@ -352,7 +352,7 @@ pub async fn run(
         () = stop => None,
         formed = formed_for_ever => formed.err().map(anyhow::Error::from),
         error = recovering => Some(error.into()),
-        removed = neighbours::watch(&folder, &peers, &fitness) => removed.err().map(anyhow::Error::from),
+        removed = neighbours::watch(&folder, &groups, &peers, &fitness) => removed.err().map(anyhow::Error::from),
         () = locating => None,
         () = reach.compare(&groups, &peers) => None,
         () = node.expiry.watch(&metrics) => None,

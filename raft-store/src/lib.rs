@@ -35,7 +35,7 @@ pub use group::LogStore;
 pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
-pub use store::{Options, Store, StoreMetrics};
+pub use store::{Options, Salvaged, Store, StoreMetrics};
 pub use table::{Batch, Deferred, KeyRange, Tables, Value, View, checkpoint::CheckpointOptions};
 pub use types::{Machine, Member, Payload, Types};
 pub use wal::{WalOptions, record::RECORD_BYTES_MAX};

@@ -21,6 +21,8 @@ use openraft::{
     type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf},
 };
 
+pub use salvage::Salvaged;
+
 use crate::{
     Error, Key, Trouble,
     damage::{self, Damage, DamageRecord, RecordingTable},
@@ -158,14 +160,14 @@ impl Store {
         Store::assemble(disk, lock, base, 0, options)
     }
 
-    /// Makes a damaged store open again by dropping what is unreadable and accepting the rest as it is. Returns a
-    /// sentence for each piece of damage. Afterwards the store must be opened with [`Options::may_lack_end`], and must
+    /// Makes a damaged store open again by dropping what is unreadable and accepting the rest as it is.
+    /// Afterwards the store must be opened with [`Options::may_lack_end`], and must
     /// not go on as a replica beside others: its rows may differ from theirs.
     ///
     /// # Errors
     ///
     /// If a whole SSTable, its directory block, or sled's file is unreadable. Nothing can be said of the rows then.
-    pub fn salvage(folder: &Path, options: Options) -> Result<Vec<String>, Error> {
+    pub fn salvage(folder: &Path, options: Options) -> Result<Salvaged, Error> {
         let (disk, _lock, base) = open_files(folder, &options)?;
         salvage::salvage(&disk, base, &options)
     }
@@ -176,7 +178,7 @@ impl Store {
         disk: Arc<dyn Disk>,
         base: Arc<dyn OrderedTable>,
         options: Options,
-    ) -> Result<Vec<String>, Error> {
+    ) -> Result<Salvaged, Error> {
         salvage::salvage(&disk, base, &options)
     }
 

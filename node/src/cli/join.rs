@@ -8,7 +8,7 @@ use everlog_engine::cluster::Reply;
 use super::cluster::{ask, request};
 use crate::{
     base::config::Config,
-    consensus::folder::{Folder, Origin},
+    consensus::folder::{Folder, Origin, Timeline},
     shells::{
         members::{self, MemberRequest},
         messages::{NodeMessage, NodeReply},
@@ -59,6 +59,7 @@ async fn join_through(address: &str, config: &Config, folder: &Folder) -> anyhow
     let NodeReply::Cluster(Reply::Joined(node)) = request(address, asked).await? else {
         bail!("the node is of another release");
     };
+    folder.enter_timeline(Timeline::of(&status), None)?;
     let others = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
     folder.join(&status.cluster_id, node, status.groups.len() as u64, others)?;
     tracing::info!(node, cluster = status.cluster_id, "joined; the other nodes fill this one");

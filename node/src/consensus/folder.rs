@@ -22,7 +22,7 @@ use crate::consensus::peer::Start;
 
 mod loss;
 
-pub use loss::{Loss, LossKind, Timeline, Waiver};
+pub use loss::{Loss, LossKind, Timeline, Waiver, position};
 
 /// Who the folder belongs to.
 const IDENTITY_FILE: &str = "identity.json";
@@ -353,6 +353,17 @@ impl Folder {
         (identity.recovering.clone(), identity.timeline.clone())
     }
 
+    /// The term that identifies the node's timeline.
+    pub fn timeline_term(&self) -> u64 {
+        self.identity().timeline.term
+    }
+
+    /// Whether this directory has ever heard of a node.
+    pub fn knows(&self, node: u64) -> bool {
+        let it = self.identity();
+        it.others.contains_key(&node) || it.other_starts.contains_key(&node) || it.removed.contains(&node)
+    }
+
     /// Remembers that the node may have forgotten something.
     pub fn begin_recovery(&self, kind: LossKind, why: &str) -> Result<(), Error> {
         self.change(|identity| identity.lose(kind, why))
@@ -431,6 +442,13 @@ impl Folder {
             .map(|number| format!("damaged-{number}"))
             .find(|name| !self.path.join(name).exists())
             .unwrap_or_default()
+    }
+
+    /// The size of the store's files.
+    pub fn store_bytes(&self) -> u64 {
+        let files =
+            STORE_FOLDERS.into_iter().flat_map(|folder| fs::read_dir(self.path.join(folder))).flatten();
+        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
     }
 
     /// The quarantined store, as long as its replacement is incomplete.
@@ -628,7 +646,13 @@ mod tests {
                 waiver: Some(Waiver::AllCopies),
                 quarantine: Some("damaged-1".to_owned()),
             }),
-            timeline: Timeline { term: 1_500, losses: ["loss".to_owned()].into(), is_of_copies: true },
+            timeline: Timeline {
+                term: 1_500,
+                members: ["loss".to_owned()].into(),
+                is_of_copies: true,
+                parent: 7,
+                base: vec![(8, 1, 9)],
+            },
             start: start(5, "this", "last"),
             other_starts: [(1, start(7, "other", "before"))].into(),
             joined: true,

@@ -39,6 +39,7 @@ mod purge;
 mod recovery;
 mod snapshot;
 mod survey;
+mod timeline;
 mod wire;
 
 pub use balance::{balance, hand_over, hand_over_to, willing};
@@ -52,6 +53,7 @@ pub use observer::inform_observers;
 pub use propose::{Applied, Proposal, ProposeError};
 pub use recovery::{Recovery, recover};
 pub use survey::Survey;
+pub use timeline::follow_timeline;
 
 /// The types that openraft is used with.
 pub(crate) use everlog_raft_store::Types as C;

@@ -100,6 +100,7 @@ impl proto::admin_server::Admin for Admin {
             loss: loss.map(|loss| loss.report(&timeline)),
             timeline: Some(timeline.report()),
             admitted_starts,
+            start: self.folder.start().token,
             damage: self.groups.store().damage().unwrap_or_default(),
             shards_served: shards_served(&self.groups, &self.peers),
             problems: self.cluster_health.failures().into_iter().map(problem).collect(),

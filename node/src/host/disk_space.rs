@@ -55,7 +55,7 @@ pub struct Space {
 }
 
 impl Space {
-    fn of(folder: &Path) -> std::io::Result<Space> {
+    pub(super) fn of(folder: &Path) -> std::io::Result<Space> {
         let found = rustix::fs::statvfs(folder)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Ok(Space {

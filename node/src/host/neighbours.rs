@@ -10,8 +10,9 @@ use everlog_proto::cluster::{StatusReply, StatusRequest};
 use crate::{
     base::fitness::{Cause, Fitness, Grade},
     consensus::{
-        folder::{self, Folder, Timeline},
+        folder::{self, Folder},
         peer::{self, Peers, Source},
+        raft::{self, Groups},
     },
 };
 
@@ -21,7 +22,12 @@ const LOCATE_EVERY: Duration = Duration::from_secs(1);
 const TIMES_MIN: u64 = 5;
 
 /// Returns when this node was removed from the cluster, and its folder knows. No group tells a former member.
-pub(super) async fn watch(folder: &Folder, peers: &Peers, fitness: &Fitness) -> Result<(), folder::Error> {
+pub(super) async fn watch(
+    folder: &Folder,
+    groups: &Groups,
+    peers: &Peers,
+    fitness: &Fitness,
+) -> Result<(), folder::Error> {
     let me = peers.identity().node_id;
     let (mut silent, mut unreached) = (BTreeMap::<u64, u64>::new(), 0);
     loop {
@@ -33,14 +39,7 @@ pub(super) async fn watch(folder: &Folder, peers: &Peers, fitness: &Fitness) -> 
             );
             return folder.remember_members(BTreeMap::new(), [me].into());
         }
-        // A member that lost nothing belongs to the timeline of those that take it for one of theirs.
-        let admitting = statuses.values().filter(|status| peers.identity().is_admitted_by(status));
-        if let (Some(latest), (None, own)) =
-            (admitting.map(Timeline::of).max_by_key(|it| it.term), folder.standing())
-            && latest.term > own.term
-        {
-            folder.enter_timeline(latest, None)?;
-        }
+        raft::follow_timeline(folder, groups, peers, &statuses)?;
         for (node, address) in peers.known().into_iter().filter(|_| folder.initialized()) {
             let times = silent.entry(node).or_default();
             *times = if statuses.contains_key(&node) { 0 } else { *times + 1 };

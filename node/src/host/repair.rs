@@ -7,12 +7,12 @@
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
-use everlog_proto::cluster::{MemberStatus, StatusReply, StatusRequest};
+use everlog_proto::cluster::{GroupStatus, MemberStatus, StatusReply, StatusRequest};
 use everlog_raft_store::{Error as StoreError, Machine, Store};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
-use super::{api, connections::Figures, open_store, port::Port};
+use super::{api, connections::Figures, disk_space::Space, open_store, port::Port};
 use crate::{
     base::{
         config::Config,
@@ -73,7 +73,7 @@ impl Opening<'_> {
             };
             let why = format!("{error:#}");
             if may_cut && !may_lack_end && matches!(damage(&error), Some(StoreError::DamagedEnd { .. })) {
-                folder.begin_recovery(LossKind::Partial, &why)?;
+                folder.begin_recovery(LossKind::Cut, &why)?;
                 continue;
             }
             if others.is_empty() {
@@ -97,10 +97,14 @@ impl Opening<'_> {
     async fn try_open(&self, others: &[u64], may_lack_end: bool) -> anyhow::Result<(Arc<Store>, Groups)> {
         let config = self.config;
         let store = Arc::new(open_store(config, self.folder, &config.data_dir, may_lack_end).await?);
+        let applied = |shard| store.position(shard).last_log_id.map_or(0, |last| last.index);
+        let own = (0..self.folder.shards())
+            .map(|shard| GroupStatus { commit_index: applied(shard), ..Default::default() });
         // This node is silent while it asks, so of two that do so at once neither counts on the other.
         if let Some(why) = store.damage()
             && !others.is_empty()
-            && self.survey(others).await.check_replaceable().is_ok()
+            && has_space_for_a_copy(self.folder)
+            && Survey::take(self.folder, self.peers, others, own.collect()).await.is_redundant()
         {
             return Err(StoreError::Recorded(why).into());
         }
@@ -174,6 +178,7 @@ impl Opening<'_> {
             recovering: true,
             unfit: true,
             loss: Some(Default::default()),
+            timeline: Some(self.folder.standing().1.report()),
             damage: why.to_owned(),
             ..StatusReply::default()
         };
@@ -213,11 +218,17 @@ pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
         // One node is repaired at a time, the lowest id first.
         let is_ahead =
             |it: &StatusReply| it.recovering || (!it.damage.is_empty() && it.node_id < config.node_id);
-        if survey.check_replaceable().is_ok() && !survey.answers().values().any(is_ahead) {
+        if survey.is_redundant() && !survey.answers().values().any(is_ahead) && has_space_for_a_copy(folder) {
             raft::hand_over(groups, peers).await;
             return anyhow::anyhow!(why);
         }
     }
+}
+
+/// Whether the replacement fits beside the quarantined store. A node that still serves is of more use than one that
+/// cannot be refilled.
+fn has_space_for_a_copy(folder: &Folder) -> bool {
+    Space::of(folder.path()).is_ok_and(|space| space.free > folder.store_bytes())
 }
 
 /// The reason to report for a node that stops with an error. Whatever needed the store has failed because of the

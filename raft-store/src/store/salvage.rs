@@ -10,23 +10,46 @@ use crate::{
     Error, Options,
     damage::DamageRecord,
     disk::Disk,
-    table::{OrderedTable, settle::Settler, shelf::Shelf, sstable::SsTable},
+    table::{KeyRange, OrderedTable, settle::Settler, shelf::Shelf, sstable::SsTable},
     wal::{self, segment},
 };
 
-/// Salvages what a disk holds, and returns a sentence for each piece of damage that it has accepted.
+/// The damage that a salvage has accepted.
+#[derive(Debug, Default)]
+pub struct Salvaged {
+    /// A sentence for each piece.
+    pub accepted: Vec<String>,
+    /// The keys of the blocks that were dropped.
+    dropped: Vec<KeyRange>,
+    /// Rows are missing or wrong, and nobody knows which.
+    is_all_suspect: bool,
+}
+
+impl Salvaged {
+    /// Whether rows of a range may be missing or wrong. A log that was cut short does not count: that shows in its end.
+    pub fn affects(&self, range: &KeyRange) -> bool {
+        self.is_all_suspect
+            || self.dropped.iter().any(|dropped| dropped.from < range.to && range.from < dropped.to)
+    }
+}
+
 pub(super) fn salvage(
     disk: &Arc<dyn Disk>,
     base: Arc<dyn OrderedTable>,
     options: &Options,
-) -> Result<Vec<String>, Error> {
+) -> Result<Salvaged, Error> {
     let damage = Arc::new(DamageRecord::open(disk.clone())?);
-    let mut accepted: Vec<String> = damage.known().map(|known| known.why).into_iter().collect();
+    let condemned = damage.known().filter(|known| known.file.is_empty()).map(|known| known.why);
+    let (mut accepted, mut dropped) = (Vec::from_iter(condemned), Vec::new());
+    let mut is_all_suspect = !accepted.is_empty();
     let shelf = Shelf::new(disk.clone(), options.key, damage.clone())?;
     let settler = Settler::open(&**disk, base)?;
     let mut oldest = None;
     for table in shelf.open_all(settler.scrubber.last().0)? {
-        let bad = (0..table.blocks()).filter(|block| table.block(*block).is_err()).count();
+        let bad = (0..table.blocks()).filter(|block| table.block(*block).is_err());
+        let before = dropped.len();
+        dropped.extend(bad.map(|block| table.block_keys(block)));
+        let bad = dropped.len() - before;
         let table = if bad == 0 {
             table
         } else {
@@ -35,10 +58,13 @@ pub(super) fn salvage(
         };
         oldest.get_or_insert(table);
     }
-    settler.accept(oldest.as_deref())?;
+    if settler.accept(oldest.as_deref())? {
+        accepted.push("the rows in sled differ from their checksum".to_owned());
+        is_all_suspect = true;
+    }
     accepted.extend(cut_log(disk, options)?);
     damage.clear()?;
-    Ok(accepted)
+    Ok(Salvaged { accepted, dropped, is_all_suspect })
 }
 
 fn without_bad_blocks(shelf: &Shelf, table: &SsTable) -> Result<Arc<SsTable>, Error> {

@@ -23,7 +23,7 @@ use super::{
     merge::Merge,
     settle::Settler,
     shelf::Shelf,
-    sstable::{About, SsTable},
+    sstable::{About, END_KEY_BYTES, SsTable},
 };
 use crate::Error;
 
@@ -173,7 +173,7 @@ impl Compactor {
         let (Some(oldest), Some(newest)) = (old.first(), old.last()) else { return Ok(()) };
         // Where nothing is below, nothing must be said of rows that are gone.
         let is_bottom = are_oldest && !self.tables.shared.is_base_used.load(Ordering::Acquire);
-        let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_BYTES] };
+        let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_KEY_BYTES] };
         let mut rows = Merge::new(None, old, &everything.into(), false)?;
         let file = self.shelf.new_file().map_err(Error::io("a new table"))?;
         let mut writer = file.writer();
@@ -227,9 +227,6 @@ fn union(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     });
     ranges
 }
-
-/// No key is behind so many bytes of 255.
-const END_BYTES: usize = 64;
 
 /// The tables to merge next, if any: the newest ones up to a size, as soon as there are enough that have about that
 /// size. `bytes` are those of each, oldest first.

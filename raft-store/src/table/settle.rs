@@ -77,17 +77,19 @@ impl Settler {
 
     /// Makes the checksum that of the rows as they are. An interrupted move of the oldest table is done again, since
     /// its note counts on the old checksum and the old blocks.
-    pub(crate) fn accept(&self, oldest: Option<&SsTable>) -> Result<(), Error> {
-        let all = keys::all_user();
-        let checksum = Checksum::of_range(&*self.base, &all.from, &all.to)?;
-        self.scrubber.settle(&*self.base, self.scrubber.last().0, checksum)?;
+    /// Returns whether the rows differed from the checksum; after an interrupted move that cannot be told.
+    pub(crate) fn accept(&self, oldest: Option<&SsTable>) -> Result<bool, Error> {
+        let (all, (number, expected)) = (keys::all_user(), self.scrubber.last());
+        let found = Checksum::of_range(&*self.base, &all.from, &all.to)?;
+        self.scrubber.settle(&*self.base, number, found)?;
         self.base.flush()?;
-        let Some(oldest) = oldest else { return Ok(()) };
-        if self.note_of(oldest)?.is_some() {
-            self.notes.set_bytes(0).map_err(Error::io(PATH))?;
-            self.settle(oldest, || false)?;
+        match oldest {
+            Some(oldest) if self.note_of(oldest)?.is_some() => {
+                self.notes.set_bytes(0).map_err(Error::io(PATH))?;
+                self.settle(oldest, || false).map(|_| false)
+            }
+            _ => Ok(found != expected),
         }
-        Ok(())
     }
 
     /// After a start: the durable table holds again what was last noted of it. Says whether anything was noted of the

@@ -45,6 +45,9 @@ const PIECE_BYTES: usize = 1 << 20;
 /// A filter ends with the block in which it has so many hashes.
 const FILTER_HASHES: usize = 1 << 16;
 
+/// No key comes after so many bytes of 255.
+pub(super) const END_KEY_BYTES: usize = 64;
+
 /// A row of a table.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
@@ -249,6 +252,15 @@ impl SsTable {
     /// Where the rows of a block begin, at the latest.
     pub(super) fn block_begin(&self, block: usize) -> &[u8] {
         self.index.key(block)
+    }
+
+    /// The keys that a block may have.
+    pub(crate) fn block_keys(&self, block: usize) -> KeyRange {
+        let next = (block + 1 < self.blocks()).then(|| self.index.key(block + 1).to_vec());
+        KeyRange {
+            from: self.index.key(block).to_vec(),
+            to: next.unwrap_or_else(|| vec![u8::MAX; END_KEY_BYTES]),
+        }
     }
 
     /// What the blocks before this one take in the file.

@@ -184,7 +184,7 @@ fn the_checksum_of_sled_does_not_trust_a_row_that_claims_to_be_new() {
     });
 }
 
-fn salvage(world: &World) -> Vec<String> {
+fn salvage(world: &World) -> crate::Salvaged {
     Store::salvage_over(Arc::new(world.disk.clone()), Arc::new(world.table.clone()), options())
         .expect("it ends")
 }
@@ -194,7 +194,9 @@ fn a_salvaged_table_lacks_the_rows_of_its_bad_block_and_no_others() {
     run(async {
         let (world, table) = with_a_table().await;
         flip_the_middle(&world, &table);
-        assert_eq!(salvage(&world).len(), 1);
+        let salvaged = salvage(&world);
+        let affects = |group| salvaged.affects(&KeyRange { from: prefix(group), to: prefix(group + 1) });
+        assert_eq!([GROUP - 1, GROUP, GROUP + 1].map(affects), [false, true, false]);
         let store = world.open().expect("it opens");
         let payloads: Vec<_> = (0..ENTRIES).map(payload).collect();
         let (found, all) = (rows(&store, GROUP), folded(GROUP, payloads.iter().map(Vec::as_slice)));
@@ -230,7 +232,7 @@ fn a_salvaged_log_keeps_the_entries_before_its_bad_record() {
         drop((group, store));
         flip_the_middle(&world, "log/segment-0000000000000002");
         assert!(world.open().is_err());
-        assert_eq!(salvage(&world).len(), 1);
+        assert_eq!(salvage(&world).accepted.len(), 1);
         let store = world.open().expect("it opens");
         let mut group = Group::open(&store, GROUP).expect("a group");
         let last = group.last().await.expect("entries are left");

@@ -75,7 +75,7 @@ pub(super) async fn run(options: Options) -> Result<()> {
     ensure!(options.confirm, "nothing was changed; keep a copy of the folder, and repeat with --confirm");
     let accepted = restore::Accepted { stale: options.accept_stale, damaged: options.accept_damaged };
     for damage in restore::recover(&config, &folder, &survivors, accepted).await? {
-        say!("Accepted: {damage}");
+        say!("Damage: {damage}");
     }
     say!(
         "Done. Start this node as before, and the others with empty folders and `--join {}`.",

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 pub enum LossKind {
     /// The directory is a copy, of an unknown age.
     Copied,
-    /// It is known to lack something: it went back, or the end of its log was damaged.
-    Partial,
+    /// The last write of its log was damaged.
+    Cut,
+    /// Other nodes know that it lacks something, or that another directory has taken its place.
+    Stale,
     /// It was empty, or its store is quarantined.
     Total,
 }
@@ -47,10 +49,14 @@ pub struct Loss {
 pub struct Timeline {
     /// Its first Raft term, which also identifies it. 0 for the original timeline.
     pub term: u64,
-    /// The ids of the losses whose directories it began from.
-    pub losses: BTreeSet<String>,
+    /// The start tokens and loss ids of the nodes that it began with.
+    pub members: BTreeSet<String>,
     /// It began under [`Waiver::AllCopies`].
     pub is_of_copies: bool,
+    /// The first term of the timeline before it.
+    pub parent: u64,
+    /// By shard: term, leader and index of the last entry that any of its members had when it began.
+    pub base: Vec<(u64, u64, u64)>,
 }
 
 impl Loss {
@@ -58,7 +64,7 @@ impl Loss {
     pub fn report(&self, timeline: &Timeline) -> proto::Loss {
         let kind = match self.kind {
             LossKind::Copied => proto::loss::Kind::Copied,
-            LossKind::Partial => proto::loss::Kind::Partial,
+            LossKind::Cut | LossKind::Stale => proto::loss::Kind::Partial,
             LossKind::Total => proto::loss::Kind::Total,
         };
         let accepted = self.waiver.is_some() && timeline.covers(self);
@@ -69,20 +75,39 @@ impl Loss {
 impl Timeline {
     /// Whether the timeline began with the directory that has this loss.
     pub fn covers(&self, loss: &Loss) -> bool {
-        self.losses.contains(&loss.id)
+        self.members.contains(&loss.id)
+    }
+
+    /// Whether a node's data is part of this timeline: the node is in it, was there when it began, or has nothing that
+    /// it began without.
+    pub fn continues(&self, status: &StatusReply) -> bool {
+        let term = status.timeline.as_ref().map_or(0, |timeline| timeline.term);
+        let ids = [&status.start].into_iter().chain(status.loss.as_ref().map(|loss| &loss.id));
+        let is_member = ids.into_iter().any(|id| self.members.contains(id));
+        let is_prefix = status.groups.iter().zip(&self.base).all(|(view, base)| position(view) <= *base);
+        term == self.term || (term == self.parent && (is_member || is_prefix))
     }
 
     pub fn report(&self) -> proto::Timeline {
         proto::Timeline {
             term: self.term,
-            losses: self.losses.iter().cloned().collect(),
+            members: self.members.iter().cloned().collect(),
             of_copies: self.is_of_copies,
+            parent: self.parent,
+            base: self.base.iter().map(|&(term, node, index)| proto::LogId { term, node, index }).collect(),
         }
     }
 
     /// The timeline that another node is in.
     pub fn of(status: &StatusReply) -> Timeline {
-        let proto::Timeline { term, losses, of_copies } = status.timeline.clone().unwrap_or_default();
-        Timeline { term, losses: losses.into_iter().collect(), is_of_copies: of_copies }
+        let proto::Timeline { term, members, of_copies, parent, base } =
+            status.timeline.clone().unwrap_or_default();
+        let base = base.into_iter().map(|id| (id.term, id.node, id.index)).collect();
+        Timeline { term, members: members.into_iter().collect(), is_of_copies: of_copies, parent, base }
     }
+}
+
+/// The last entry of a log, in the order in which Raft compares logs.
+pub fn position(view: &proto::GroupStatus) -> (u64, u64, u64) {
+    view.last_log_id.map(|id| (id.term, id.node, id.index)).unwrap_or_default()
 }

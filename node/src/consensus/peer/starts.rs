@@ -38,6 +38,8 @@ const START: &str = "everlog-start";
 const TARGET_START: &str = "everlog-target-start";
 /// The metadata key of a refusal, with the latest start of the caller's own node.
 const LATEST_START: &str = "everlog-latest-start";
+/// The metadata key with the timeline of the node that calls.
+const TIMELINE: &str = "everlog-timeline";
 /// A process that was killed is connected for a moment longer, and for some seconds if its machine died. Only then
 /// can it be told from one that runs.
 const RIVAL_PATIENCE: Duration = Duration::from_secs(12);
@@ -155,6 +157,7 @@ impl Starts {
     /// Writes on a call who calls whom.
     pub(super) fn name(&self, metadata: &mut MetadataMap, node: u64) {
         put(metadata, START, &self.folder.start());
+        metadata.insert(TIMELINE, self.folder.timeline_term().into());
         if let Some(latest) = self.nodes().get(&node).and_then(|node| node.latest.as_ref()) {
             put(metadata, TARGET_START, latest);
         }
@@ -163,6 +166,18 @@ impl Starts {
     /// Refuses a call that comes from another start of a node than the latest, or is meant for another one of
     /// this node.
     pub(super) fn check(&self, from: u64, metadata: &MetadataMap) -> Result<(), Status> {
+        // First, since starts of different timelines say nothing about each other.
+        let timeline = metadata.get(TIMELINE).and_then(|term| term.to_str().ok()?.parse().ok());
+        let (theirs, own) = (timeline.unwrap_or(0_u64), self.folder.timeline_term());
+        if theirs != own {
+            if theirs < own && !self.folder.knows(from) {
+                self.doubt("its data directory is a copy from before the cluster grew; start it with `--join ADDRESS`");
+            }
+            return Err(not_applied(format!(
+                "node {} is in timeline {own}, and node {from} in {theirs}",
+                self.me
+            )));
+        }
         if !self.has_claimed() {
             // The caller may be recovering too, and wait until it is admitted everywhere.
             start(metadata, START).map_or(Ok(()), |theirs| self.admit(from, &theirs))?;
@@ -266,7 +281,7 @@ impl Starts {
         if self.folder.recovering().is_some() {
             return;
         }
-        match self.folder.begin_recovery(LossKind::Partial, why) {
+        match self.folder.begin_recovery(LossKind::Stale, why) {
             Ok(()) => self.doubted.notify_one(),
             Err(error) => tracing::error!(%error, why, "this node should recover, and cannot remember it"),
         }

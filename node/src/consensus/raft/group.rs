@@ -192,6 +192,12 @@ impl Group {
     pub fn propose(&self, term: u64, payload: Payload) -> Proposal {
         let inner = &*self.inner;
         inner.proposals.inc();
+        if self.trust() == Trust::None {
+            return Proposal::refused(
+                ProposeError::NotProposed("this node is recovering"),
+                inner.failed.clone(),
+            );
+        }
         if payload.bytes.len() > ENTRY_BYTES_MAX {
             // It would be committed here and reach nobody.
             return Proposal::refused(ProposeError::NotProposed("it is too large"), inner.failed.clone());
@@ -224,6 +230,10 @@ impl Group {
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         let inner = &*self.inner;
         inner.read_indexes.inc();
+        // It may still take itself for the only voter.
+        if self.trust() == Trust::None {
+            return Err(ReadError::NoQuorum);
+        }
         let confirm = inner.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         let confirmed = match tokio::time::timeout(READ_CONFIRM_TIMEOUT, confirm).await {
             Ok(Ok(confirmed)) => confirmed,

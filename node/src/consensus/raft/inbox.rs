@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tonic::{Status, Streaming};
 
-use super::recovery::{OTHER_TIMELINE, Trust};
+use super::recovery::Trust;
 use super::{Group, Groups, compare, observer, snapshot, wire};
 use crate::consensus::peer::Inbox;
 
@@ -63,10 +63,6 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
         Body::Transfer(_) if trust != Trust::Full => Err(RECOVERING.to_owned()),
         Body::Append(append) => {
             let request = wire::append_back(append).map_err(malformed)?;
-            if group.diverges_from(&request) {
-                group.condemn(OTHER_TIMELINE.to_owned()).await;
-                return Err(OTHER_TIMELINE.to_owned());
-            }
             group.renew_lease(&request.vote);
             observer::append(group, request).await.map(wire::append_reply)
         }

@@ -29,22 +29,21 @@
 //!
 //! A [`Waiver`] takes a member's data for complete without proof: an operator vouches for it, or the directories of all
 //! members are copies, so that no better data can be found. Writes may be lost then, so a waiver begins a new
-//! [`Timeline`], whose terms lie far above the old ones. A directory from another timeline is never merged into this
-//! one: it is quarantined, and its node is refilled.
+//! [timeline](super::timeline).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_proto::cluster::{self as proto, StatusReply};
-use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::VoteRequest;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use super::survey::{Obstacle, Survey};
+use super::timeline::{self, OTHER_TIMELINE};
 use super::{C, Error, Group, Groups, wire};
 use crate::base::clock::Clock;
-use crate::consensus::folder::{Folder, Loss, LossKind, Timeline, Waiver};
+use crate::consensus::folder::{Folder, Loss, LossKind, Timeline, Waiver, position};
 use crate::consensus::peer::Peers;
 
 /// Pause between two surveys, and between two checks of how far the groups are.
@@ -157,15 +156,25 @@ impl Recovery {
                 "{obstacle}. If this node's directory is complete and up to date, `everlog cluster vouch {me}` lets it go on"
             ),
             Some(obstacle) => obstacle.to_string(),
-            None => format!("the other nodes are refilling shards {left:?}"),
+            None => match self.folder.last_resort() {
+                Some(quarantine) => format!(
+                    "the other nodes are refilling shards {left:?}. If the disk cannot hold both copies, delete {}",
+                    quarantine.display()
+                ),
+                None => format!("the other nodes are refilling shards {left:?}"),
+            },
         }
     }
 
     /// Takes all groups from `None` to `Above`, if the other members allow that.
     async fn promise(&self) -> Result<Result<(), Obstacle>, Error> {
-        let survey = Survey::take(&self.folder, &self.peers, &self.remembered, self.groups.statuses()).await;
+        let mut survey =
+            Survey::take(&self.folder, &self.peers, &self.remembered, self.groups.statuses()).await;
         self.choose_timeline(&survey)?;
         let (Some(loss), timeline) = self.folder.standing() else { return Ok(Ok(())) };
+        if loss.waiver.is_some() {
+            survey.retain(|status| timeline.continues(status));
+        }
         let premise = match loss.waiver {
             None => survey.check_premise(),
             Some(Waiver::AllCopies) => survey.check_complete(),
@@ -198,7 +207,7 @@ impl Recovery {
             return Ok(Err(Obstacle::Silent(unfenced)));
         }
 
-        let first_vote = wire::vote_of(self.folder.standing().1.term, 0, false);
+        let first_vote = wire::vote_of(self.folder.timeline_term(), 0, false);
         let promises = self.groups.iter().filter(|group| group.trust() != Trust::Full).map(|group| async {
             let views = || survey.views(group.id());
             let votes = views().filter_map(|(_, view)| wire::vote_back(view.vote).ok());
@@ -217,51 +226,53 @@ impl Recovery {
         Ok(Ok(()))
     }
 
-    /// Enters a timeline that was begun with this loss in view, or begins one if a waiver allows that.
+    /// Enters a newer timeline that continues this node's data, and begins one if a waiver allows that.
     fn choose_timeline(&self, survey: &Survey) -> Result<(), Error> {
+        if let Some(newer) = timeline::successor(&self.folder, &self.groups, survey.answers()) {
+            self.enter(newer)?;
+        }
         let (Some(loss), own) = self.folder.standing() else { return Ok(()) };
-        if own.covers(&loss) {
-            return Ok(());
-        }
-        let mut theirs = survey.answers().values().map(Timeline::of);
-        let me = self.peers.identity().node_id;
-        let timeline = match theirs.find(|it| it.covers(&loss)) {
-            Some(timeline) => timeline,
-            None if loss.waiver == Some(Waiver::Operator) => self.new_timeline(survey, &loss, false),
-            None if survey.others().is_empty() && loss.kind != LossKind::Total => {
-                self.new_timeline(survey, &loss, true)
-            }
+        let (me, others) = (self.peers.identity().node_id, survey.others());
+        let is_of_copies = match others.first() {
+            _ if own.covers(&loss) => return Ok(()),
+            _ if loss.waiver == Some(Waiver::Operator) => false,
+            None if loss.kind <= LossKind::Cut => true,
             // The lowest id decides, so that there is one timeline.
-            None if loss.kind == LossKind::Copied
-                && survey.are_all_copies()
-                && survey.others().first() > Some(&me) =>
-            {
-                self.new_timeline(survey, &loss, true)
-            }
-            None => return Ok(()),
+            Some(lowest) if me < *lowest && loss.kind == LossKind::Copied && survey.are_all_copies() => true,
+            _ => return Ok(()),
         };
-        if timeline.is_of_copies {
-            tracing::warn!(
-                why = loss.why,
-                "no node has an original data directory. The cluster goes on from the data that it has: writes that \
-                 were acknowledged later are lost"
-            );
-        }
-        let waiver = timeline.is_of_copies.then_some(Waiver::AllCopies);
-        Ok(self.folder.enter_timeline(timeline, waiver)?)
+
+        let views = self.groups.iter().flat_map(|group| survey.views(group.id()));
+        let terms = views.map(|(_, view)| position(view).0.max(view.vote.map_or(0, |vote| vote.term)));
+        let greatest = terms.chain(survey.answers().values().map(|it| Timeline::of(it).term)).max();
+        let gap = TIMELINE_GAP_TERMS + self.clock.seed() % (100 * TIMELINE_GAP_TERMS);
+        let mut survey = survey.clone();
+        survey.retain(|status| Timeline::of(status).term == own.term);
+        let ids = |it: &StatusReply| [Some(it.start.clone()), it.loss.as_ref().map(|loss| loss.id.clone())];
+        let members = survey.answers().values().flat_map(ids).flatten().chain([loss.id]);
+        self.enter(Timeline {
+            term: greatest.unwrap_or_default().max(own.term) + gap,
+            members: members.filter(|id| !id.is_empty()).collect(),
+            is_of_copies,
+            parent: own.term,
+            base: self
+                .groups
+                .iter()
+                .map(|it| survey.latest(it.id()).map(position).unwrap_or_default())
+                .collect(),
+        })
     }
 
-    fn new_timeline(&self, survey: &Survey, own: &Loss, is_of_copies: bool) -> Timeline {
-        let views = self.groups.iter().flat_map(|group| survey.views(group.id()));
-        let terms =
-            views.flat_map(|(_, view)| [view.vote.map(|it| it.term), view.last_log_id.map(|it| it.term)]);
-        let greatest = terms.flatten().max().unwrap_or_default();
-        let losses = survey.answers().values().filter_map(|it| Some(it.loss.as_ref()?.id.clone()));
-        Timeline {
-            term: greatest + TIMELINE_GAP_TERMS + self.clock.seed() % (100 * TIMELINE_GAP_TERMS),
-            losses: losses.chain([own.id.clone()]).collect(),
-            is_of_copies,
+    fn enter(&self, timeline: Timeline) -> Result<(), Error> {
+        let copy = self.folder.loss().filter(|loss| timeline.is_of_copies && timeline.covers(loss));
+        if let Some(Loss { why, .. }) = &copy {
+            tracing::warn!(
+                why,
+                "no node has a data directory that is known to be complete. The cluster goes on from the data that it \
+                 has: writes that were acknowledged later are lost"
+            );
         }
+        Ok(self.folder.enter_timeline(timeline, copy.map(|_| Waiver::AllCopies))?)
     }
 
     /// Takes a group from `Above` to `Full` when its log has reached the floor.
@@ -274,10 +285,6 @@ impl Recovery {
         group.trust() == Trust::Full
     }
 }
-
-/// The reason to quarantine a directory that may have writes which the cluster has gone on without.
-pub(super) const OTHER_TIMELINE: &str =
-    "the other nodes went on from copies of their data directories, and this directory was not among them";
 
 impl Groups {
     /// The status of each group, with what a member that recovers needs to know of it.
@@ -300,17 +307,5 @@ impl Group {
         // Whatever lease there is, it was given by a member that did not know what it did.
         request.leadership_transfer = true;
         self.raft().vote(request).await.ok().map(drop)
-    }
-
-    /// Whether a current leader has a later entry at an index that this member has applied. Within one timeline every
-    /// such leader has all committed entries. The library would take the entries for the same.
-    pub(super) fn diverges_from(&self, request: &AppendEntriesRequest<C>) -> bool {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow_watched();
-        let Some(applied) = metrics.last_applied.filter(|_| request.vote >= metrics.vote) else {
-            return false;
-        };
-        let mut sent = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
-        sent.any(|id| id.index <= applied.index && id.leader_id > applied.leader_id)
     }
 }

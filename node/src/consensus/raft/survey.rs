@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::cluster::{GroupStatus, StatusReply, loss::Kind};
 
-use crate::consensus::folder::Folder;
+use crate::consensus::folder::{Folder, position};
 use crate::consensus::peer::{Peers, Source};
 
 /// The answers of the other nodes at one moment. The node that asks is never a witness.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Survey {
     me: u64,
     shards: u64,
@@ -40,7 +40,9 @@ pub enum Obstacle {
          missing. Put their original data directories back. If those are gone, see `everlog cluster recover --help`"
     )]
     AtRisk { nodes: BTreeSet<u64>, shards: Vec<u64> },
-    #[error("no other node has an undamaged copy of shards {0:?}; see `everlog cluster recover --help`")]
+    #[error(
+        "no other node has an undamaged and current copy of shards {0:?}; see `everlog cluster recover --help`"
+    )]
     NoGoodCopy(Vec<u64>),
 }
 
@@ -71,6 +73,11 @@ impl Survey {
         &self.answers
     }
 
+    /// Drops answers, as if those nodes had been silent.
+    pub(super) fn retain(&mut self, counts: impl Fn(&StatusReply) -> bool) {
+        self.answers.retain(|_, status| counts(status));
+    }
+
     /// Each node's view of a shard, this node's too.
     pub(super) fn views(&self, shard: u64) -> impl Iterator<Item = (u64, &GroupStatus)> {
         let groups = self.answers.iter().map(|(node, status)| (*node, &status.groups));
@@ -95,7 +102,7 @@ impl Survey {
     /// The view of the node with the most advanced log.
     pub(super) fn latest(&self, shard: u64) -> Option<&GroupStatus> {
         let views = self.views(shard).map(|(_, view)| view).filter(|view| !view.configurations.is_empty());
-        views.max_by_key(|view| view.last_log_id.map(|id| (id.term, id.node, id.index)))
+        views.max_by_key(|view| position(view))
     }
 
     fn is_witness(&self, node: u64, shard: u64) -> bool {
@@ -137,16 +144,35 @@ impl Survey {
         if shards.is_empty() { Ok(()) } else { Err(Obstacle::AtRisk { nodes, shards }) }
     }
 
-    /// Fails unless this node can give up all its data: it could recover, and each shard has an undamaged witness to
-    /// refill it from.
+    /// Fails unless this node can give up all its data: it could recover, and each shard has an undamaged and current
+    /// witness to refill it from.
     pub fn check_replaceable(&self) -> Result<(), Obstacle> {
         self.check_premise()?;
         let has_good_copy = |shard: &u64| {
             let mut voters = self.latest(*shard).into_iter().flat_map(|view| &view.voters);
-            voters.any(|node| self.is_witness(*node, *shard) && self.answers[node].damage.is_empty())
+            let committed = self.views(*shard).map(|(_, view)| view.commit_index).max().unwrap_or_default();
+            voters.any(|node| {
+                self.is_witness(*node, *shard)
+                    && self.answers[node].damage.is_empty()
+                    && self.has_reached(*node, *shard, committed)
+            })
         };
         let lacking: Vec<u64> = (0..self.shards).filter(|shard| !has_good_copy(shard)).collect();
         if lacking.is_empty() { Ok(()) } else { Err(Obstacle::NoGoodCopy(lacking)) }
+    }
+
+    /// Whether this node can give up its data and no shard stops meanwhile: all other voters have what it has
+    /// committed.
+    pub fn is_redundant(&self) -> bool {
+        let others_have = |(shard, own): (u64, &GroupStatus)| {
+            let mut voters = self.latest(shard).into_iter().flat_map(|view| &view.voters);
+            voters.all(|node| *node == self.me || self.has_reached(*node, shard, own.commit_index))
+        };
+        self.check_replaceable().is_ok() && (0..).zip(&self.own).all(others_have)
+    }
+
+    fn has_reached(&self, node: u64, shard: u64, index: u64) -> bool {
+        self.views(shard).any(|(of, view)| of == node && position(view).2 >= index)
     }
 
     /// All other members, as far as anybody knows.
@@ -231,6 +257,19 @@ mod tests {
         let moved = || node(view(9, &[&[3, 4, 5]], true));
         let stale = node(view(5, &[&[1, 2, 3]], false));
         assert_eq!(survey([(2, stale), (3, moved()), (4, moved()), (5, moved())]).check_premise(), Ok(()));
+    }
+
+    #[test]
+    fn a_node_that_serves_keeps_its_data_until_all_others_have_caught_up() {
+        let at = |index| node(GroupStatus { commit_index: index, ..view(index, &[&[1, 2, 3]], true) });
+        let serving = |answers| Survey { own: at(9).groups, ..survey(answers) };
+        assert!(serving([(2, at(9)), (3, at(9))]).is_redundant());
+        assert!(!serving([(2, at(9)), (3, at(5))]).is_redundant());
+        let damaged = StatusReply { damage: "a bad block".to_owned(), ..at(9) };
+        assert_eq!(
+            survey([(2, damaged), (3, at(5))]).check_replaceable(),
+            Err(Obstacle::NoGoodCopy(vec![0]))
+        );
     }
 
     #[test]

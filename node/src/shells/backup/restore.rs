@@ -6,7 +6,7 @@ use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use everlog_engine::cluster::{self, FEATURE_LEVEL};
-use everlog_raft_store::{Batch, Machine as _, Options, Payload, Store, Value};
+use everlog_raft_store::{Batch, Machine as _, Options, Payload, Salvaged, Store, Value};
 use tokio::runtime::Handle;
 
 use super::{
@@ -79,7 +79,9 @@ pub async fn recover(
         let config = Config { encryption, ..config.clone() };
         let quarantine = source.last_resort().filter(|_| accepted.damaged);
         for path in [source.path()].into_iter().chain(quarantine.as_deref()) {
-            theirs.push(Opened::or_salvaged(&config, source, path, accepted.damaged, &mut damage).await?);
+            let opened = Opened::or_salvaged(&config, source, path, accepted.damaged).await?;
+            damage.extend(opened.salvaged.accepted.iter().map(|what| format!("{}: {what}", path.display())));
+            theirs.push(opened);
         }
     }
     let mut mine = theirs.remove(0);
@@ -95,12 +97,21 @@ pub async fn recover(
          takes copies from before they moved, and --accept-damaged quarantined ones, if there are any"
     );
     others.iter().chain([folder]).try_for_each(Folder::begin_refounding)?;
-    for (shard, group) in mine.groups.iter_mut().enumerate() {
-        group.apply_log().await?;
-        let latest = theirs.iter_mut().map(|it| &mut it.groups[shard]).max_by_key(|it| it.last_entry());
-        if let Some(latest) = latest.filter(|latest| latest.last_entry() > group.last_entry()) {
-            latest.apply_log().await?;
-            group.copy_from(latest).await?;
+    for shard in 0..mine.groups.len() {
+        // A damaged copy counts only if no undamaged one has all that is known to be committed.
+        let committed = theirs.iter().chain([&mine]).filter_map(|it| it.groups[shard].committed()).max();
+        let rank = |it: &Opened| {
+            let (last, is_whole) = (it.groups[shard].last_entry(), !it.is_damaged(shard));
+            (is_whole && last >= committed, last, is_whole)
+        };
+        let best = theirs.iter_mut().max_by_key(|it| rank(it)).filter(|best| rank(best) > rank(&mine));
+        if best.as_deref().unwrap_or(&mine).is_damaged(shard) {
+            damage.push(format!("shard {shard} has no undamaged copy that is current, and may lack rows"));
+        }
+        mine.groups[shard].apply_log().await?;
+        if let Some(best) = best {
+            best.groups[shard].apply_log().await?;
+            mine.groups[shard].copy_from(&mut best.groups[shard]).await?;
         }
     }
     mine.refound(config, folder).await?;
@@ -112,17 +123,12 @@ struct Opened {
     store: Arc<Store>,
     machine: Arc<StateMachine>,
     groups: Vec<everlog_raft_store::StateMachine>,
+    salvaged: Salvaged,
 }
 
 impl Opened {
     /// Opens a store that must be undamaged, unless its damage is accepted.
-    async fn or_salvaged(
-        config: &Config,
-        folder: &Folder,
-        path: &Path,
-        is_accepted: bool,
-        accepted: &mut Vec<String>,
-    ) -> Result<Opened> {
+    async fn or_salvaged(config: &Config, folder: &Folder, path: &Path, is_accepted: bool) -> Result<Opened> {
         let why = match Opened::new(config, folder, path, folder.loss().is_some()).await {
             Err(error) if host::repair::is_damage(&error) => format!("{error:#}"),
             Err(error) => return Err(error),
@@ -146,8 +152,11 @@ impl Opened {
         let salvaged = tokio::task::spawn_blocking(move || Store::salvage(&directory, options)).await?;
         let salvaged =
             salvaged.with_context(|| format!("cannot salvage {}; restore a backup", path.display()))?;
-        accepted.extend(salvaged.into_iter().map(|damage| format!("{}: {damage}", path.display())));
-        Opened::new(config, folder, path, true).await
+        Ok(Opened { salvaged, ..Opened::new(config, folder, path, true).await? })
+    }
+
+    fn is_damaged(&self, shard: usize) -> bool {
+        self.machine.ranges(shard as u64).iter().any(|range| self.salvaged.affects(range))
     }
 
     async fn new(config: &Config, folder: &Folder, path: &Path, may_lack_end: bool) -> Result<Opened> {
@@ -155,7 +164,7 @@ impl Opened {
         let store = Arc::new(host::open_store(&config, folder, path, may_lack_end).await?);
         let machine = Arc::new(StateMachine::new(folder.shards() as u16, None));
         let groups = (0..folder.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));
-        Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine })
+        Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine, salvaged: Salvaged::default() })
     }
 
     async fn refound(mut self, config: &Config, folder: &Folder) -> Result<()> {

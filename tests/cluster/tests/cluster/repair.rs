@@ -326,13 +326,32 @@ async fn a_newer_directory_is_quarantined_when_the_others_went_on_from_copies() 
     past.start_all(&mut cluster, [OlderCopy; NODES])?;
     cluster.wait_ready().await?;
     write(&cluster).await?;
-    cluster.node(1).lose_disk()?;
-    copy(&past.path("latest", 1), &cluster.node(1).data_dir())?;
-    cluster.node(1).start()?;
+    past.start(&mut cluster, 1, Intact)?;
     let kept = cluster.node(1).data_dir().join("damaged-1/log");
     until("the newer data is kept", async || Ok(kept.exists())).await?;
     cluster.wait_ready().await?;
     admin::compare_replicas(&cluster).await?;
+
+    // Two original directories outnumber what has come of the copies.
+    past.start(&mut cluster, 1, Intact)?;
+    past.start(&mut cluster, 2, Intact)?;
+    let kept = cluster.node(3).data_dir().join("damaged-1/log");
+    until("the last copy gives way", async || Ok(kept.exists())).await?;
+    past.wait_repaired(&cluster).await?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recover_takes_each_shard_from_an_undamaged_copy_if_there_is_one() -> Result<()> {
+    let (past, mut cluster) = (Past::new().await?, Cluster::stopped(SETTINGS)?);
+    past.start_all(&mut cluster, [Away; NODES])?;
+    flip(&cluster.node(1).data_dir(), DamagedTable)?;
+    let with = format!("--with={}", cluster.node(2).data_dir().display());
+    let said =
+        cluster.node(1).offline(&["cluster", "recover", "--confirm", "--accept-damaged", &with]).await?;
+    ensure!(said.contains("dropped 1 of") && !said.contains("no undamaged copy"), "{said}");
+    cluster.node(1).start()?;
+    past.wait_repaired(&cluster).await?;
     cluster.passed()
 }
 
