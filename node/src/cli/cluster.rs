@@ -47,6 +47,7 @@ enum Command {
     Status {
         /// A check of the cluster, such as `expiry`, that does not count for the exit code; may be repeated.
         #[arg(long, value_name = "CHECK", value_delimiter = ',')]
+        #[arg(value_parser = ["leaders", "replicas", "admission", "damage", "expiry"])]
         ignore: Vec<String>,
     },
     /// Show the members, their addresses and states.

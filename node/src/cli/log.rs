@@ -10,6 +10,7 @@ use std::{
 use tracing::{Event, Level, Subscriber, callsite::Identifier, field::Field};
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
+    filter::LevelFilter,
     layer::{Context, SubscriberExt as _},
     reload,
     util::SubscriberInitExt as _,
@@ -25,6 +26,10 @@ static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// The filter for a `log.level`. A library is quiet unless the level names it.
 pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
+    // The library takes a misspelt level for the name of a crate, and then logs nothing.
+    let is_misspelt =
+        level.chars().all(|it| it.is_ascii_alphabetic()) && level.parse::<LevelFilter>().is_err();
+    anyhow::ensure!(!is_misspelt, "log.level `{level}` is none of off, error, warn, info, debug and trace");
     let filter =
         EnvFilter::try_new(level).map_err(|error| anyhow::anyhow!("log.level `{level}`: {error}"))?;
     // openraft reports one failure for each group, each write in flight and each of its layers. The node itself reports
@@ -89,6 +94,14 @@ mod tests {
     use std::io::{Read as _, Seek as _};
 
     use super::*;
+
+    #[test]
+    fn a_misspelt_level_is_rejected() {
+        assert_eq!(
+            ["warn", "warning", "info,h2=debug"].map(|level| filter(level).is_ok()),
+            [true, false, true]
+        );
+    }
 
     #[test]
     fn one_event_is_one_line() {

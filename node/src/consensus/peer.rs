@@ -475,12 +475,7 @@ impl Peers {
     /// recovered. One that can't be told will hear of it when it is sent the entry again.
     pub(crate) async fn recover(&self, node: u64, group: u64, index: u64) {
         let why = format!("it has lost entry {index} of group {group}, which it had acknowledged");
-        tracing::error!(
-            node,
-            group,
-            index,
-            "a node has lost an entry that it had acknowledged; it is sent again"
-        );
+        tracing::warn!(node, group, "a node has lost entries that it had acknowledged; they are sent again");
         if let Ok(peer) = self.peer(node) {
             let mut client = connection::admin_over(peer.channel.clone());
             let told = client.recover(proto::RecoverRequest { why });

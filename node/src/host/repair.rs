@@ -240,10 +240,13 @@ pub(super) fn explained(
     config: &Config,
 ) -> anyhow::Error {
     let error = store.trouble().map_or(error, |trouble| super::stopped_by(&trouble, folder.path()));
-    if store.damage().is_some() && !folder.others(config).is_empty() {
-        error.context(NeedsRepair)
-    } else {
-        error
+    match store.damage() {
+        None => error,
+        Some(_) if folder.others(config).is_empty() => {
+            let advice = advice(&error, folder.path());
+            error.context(advice)
+        }
+        Some(_) => error.context(NeedsRepair),
     }
 }
 

@@ -229,6 +229,9 @@ impl Application for Everlog {
 fn watch_health(node: &Node, view: &ClusterView) {
     let (groups, peers, cluster) = (node.groups.clone(), node.peers.clone(), view.clone());
     node.cluster_health.check("replicas", move || {
+        if groups.recovering().borrow().is_some() {
+            return Err("a node is recovering, so its replicas do not count yet".to_owned());
+        }
         let wanted = cluster.borrow().replication_factor();
         health::check_replicas(&groups, &peers, wanted)
     });

@@ -25,7 +25,8 @@ pub(super) async fn run(address: &str, options: &Options) -> Result<()> {
         .with_context(|| format!("node {node} is not recovering; there is nothing to vouch for"))?;
     ensure!(
         loss.kind() != Kind::Total,
-        "cannot vouch for node {node}: its data is gone or damaged; see `everlog cluster recover --help`"
+        "cannot vouch for node {node}: its data is gone or damaged. Put its original directory back, or see `everlog \
+         cluster recover --help`"
     );
     say!("Node {node} waits because {}.", loss.why);
     say!(

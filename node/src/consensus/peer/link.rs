@@ -318,7 +318,7 @@ impl Task {
         loop {
             tokio::select! {
                 opened = &mut open => {
-                    self.is_refused = opened.as_ref().is_err_and(|it| it.code() == tonic::Code::FailedPrecondition);
+                    self.is_refused = opened.as_ref().is_err_and(is_misconfiguration);
                     self.nobody_listens = opened.as_ref().is_err_and(connection::nobody_listens);
                     let answers = opened.map_err(|status| status.message().to_owned())?.into_inner();
                     return Ok(Some((frames, answers)));
@@ -497,4 +497,9 @@ fn kind(body: &Body) -> &'static str {
         Body::Internal(_) => "internal",
         Body::AppendReply(_) | Body::VoteReply(_) | Body::TransferReply(_) | Body::Refused(_) => "answer",
     }
+}
+
+/// Whether a rejection points to a wrong address or directory. Nodes sort out their starts automatically.
+fn is_misconfiguration(status: &tonic::Status) -> bool {
+    status.code() == tonic::Code::FailedPrecondition && !super::starts::is_about_starts(status)
 }

@@ -293,6 +293,11 @@ impl Starts {
     }
 }
 
+/// Whether a call was rejected because of the start of either node.
+pub(super) fn is_about_starts(status: &Status) -> bool {
+    status.metadata().contains_key(START)
+}
+
 fn put(metadata: &mut MetadataMap, key: &'static str, start: &Start) {
     if let Ok(value) = start.to_string().parse() {
         metadata.insert(key, value);

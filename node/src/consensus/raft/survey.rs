@@ -32,7 +32,7 @@ pub struct Survey {
 pub enum Obstacle {
     #[error(
         "waiting for the vote and log position of nodes {0:?}. Start them. If they are gone for good, use `everlog \
-         cluster remove`, or `everlog cluster recover` if the quorum is lost"
+         cluster remove` if the others are a quorum without this node, and else `everlog cluster recover`"
     )]
     Silent(BTreeSet<u64>),
     #[error(
