@@ -98,7 +98,8 @@ fn a_large_table_that_lost_a_row_is_found_out_while_it_is_used() {
         assert!(!trouble.may_pass && trouble.why.contains("10500 were written"), "{trouble:?}");
         assert!(store.close().is_err());
         drop(store);
-        refused(world.open());
+        let error = world.open().err().expect("the damage is remembered");
+        assert!(matches!(&error, Error::Recorded(why) if why.contains("10500 were written")), "{error}");
     });
 }
 

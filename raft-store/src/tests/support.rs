@@ -58,7 +58,7 @@ pub(crate) fn options_to_settle() -> Options {
 /// Waits until all checkpoints are in the durable table. False if that will not be.
 pub(crate) async fn settled(store: &Store) -> bool {
     while store.metrics().sorted_tables > 0 {
-        if store.trouble().is_some() {
+        if store.trouble().is_some() || store.damage().is_some() {
             return false;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
