@@ -14,8 +14,8 @@ use everlog_cluster_tests::{
 const WORKFLOWS: u64 = 12;
 const PATIENCE: Duration = Duration::from_secs(60);
 const ALERTS: &str = include_str!("../../../../docs/alerts.yml");
-/// A figure that appears with the first fault, and a label.
-const ABSENT: [&str; 2] = ["service_errors", "service_name"];
+/// Metrics that appear with the first fault or the first certificate, and a label.
+const ABSENT: [&str; 3] = ["service_errors", "everlog_expiry_timestamp_seconds", "service_name"];
 
 async fn wait_total(cluster: &Cluster, figure: &str, label: &str, expected: u64) -> Result<()> {
     let began = Instant::now();
