@@ -29,7 +29,7 @@
 //!
 //! A [`Waiver`] takes a member's data for complete without proof: an operator vouches for it, or the directories of all
 //! members are copies, so that no better data can be found. Writes may be lost then, so a waiver begins a new
-//! [timeline](super::timeline).
+//! [timeline].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
