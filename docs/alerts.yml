@@ -77,7 +77,7 @@ groups:
         annotations:
           summary: "Make room on {{ $labels.instance }}."
       - alert: EverlogRefusingNewWork
-        expr: refusing_new_work == 1
+        expr: rejecting_new_work == 1
         labels: { severity: critical }
         annotations:
           summary: "The disks are nearly full. Make room."
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} hangs, fails or is full."
       - alert: EverlogClockWrong
-        expr: everlog_unfit_to_lead{kind="clock"} == 1
+        expr: everlog_unhealthy_to_lead{kind="clock"} == 1
         for: 2m
         labels: { severity: warning }
         annotations:

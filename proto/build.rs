@@ -171,7 +171,7 @@ fn collect<'a>(scope: &str, message: &'a DescriptorProto, into: &mut BTreeMap<St
     into.insert(name, message);
 }
 
-/// The folder of the crate that carries the sources.
+/// The directory of the crate that carries the sources.
 fn sources() -> Result<PathBuf, Box<dyn Error>> {
     // The answer tells of all packages of the workspace, of which a build has only fetched those that it needs.
     let mut asked = metadata(true)?;
@@ -185,7 +185,7 @@ fn sources() -> Result<PathBuf, Box<dyn Error>> {
     let packages = metadata["packages"].as_array().ok_or("cargo names no packages")?;
     let found = packages.iter().find(|package| package["name"] == PROTOS).ok_or("no such package")?;
     let manifest = found["manifest_path"].as_str().ok_or("a package without a manifest")?;
-    Ok(Path::new(manifest).parent().ok_or("a manifest without a folder")?.to_owned())
+    Ok(Path::new(manifest).parent().ok_or("a manifest without a directory")?.to_owned())
 }
 
 /// Asks cargo where its packages are.

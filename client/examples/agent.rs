@@ -38,12 +38,12 @@ async fn main() -> Result<()> {
     let address = std::env::args().nth(1).unwrap_or("127.0.0.1:7233".into());
     let client = Client::connect(address).queue("agent").await?;
     let worker = Worker::new(&client, "agent").workflow(research).activity(think).activity(read);
-    let story = async {
+    let scenario = async {
         let endless = client.start(research, "long").await?;
         println!("{:?}", client.start(research, "short").await?.result().await);
         endless.cancel().await?;
         println!("{:?}", endless.result().await);
         Ok(())
     };
-    worker.run_during(story).await?
+    worker.run_during(scenario).await?
 }

@@ -1,4 +1,4 @@
-//! A person signs within a time limit, and is reminded meanwhile. An update refuses everybody else.
+//! A person signs within a time limit, and is reminded meanwhile. An update rejects everybody else.
 //!
 //! Prints: `mallory may not sign`
 //! Prints: `signed: true`
@@ -36,7 +36,7 @@ async fn main() -> Result<()> {
     let address = std::env::args().nth(1).unwrap_or("127.0.0.1:7233".into());
     let client = Client::connect(address).queue("approval").await?;
     let worker = Worker::new(&client, "approval").workflow(contract).activity(remind);
-    let story = async {
+    let scenario = async {
         let urgent = client.start(contract, ("bob".to_owned(), Duration::from_secs(2))).await?;
         let patient = client.start(contract, ("ada".to_owned(), Duration::from_secs(3600))).await?;
         for by in ["mallory", "ada"] {
@@ -47,5 +47,5 @@ async fn main() -> Result<()> {
         }
         Ok(())
     };
-    worker.run_during(story).await?
+    worker.run_during(scenario).await?
 }

@@ -36,7 +36,7 @@ async fn main() -> Result<()> {
     let (tell, mut troubles) = tokio::sync::mpsc::unbounded_channel();
     // Without a cache each task is a replay, as the first one after a deployment is.
     let worker = Worker::new(&client, "mistakes").workflow(mistaken).activity(echo).cached_runs(0);
-    let story = async {
+    let scenario = async {
         for mistake in ["clock", "hash map", "runtime", "foreign future", "blocking"] {
             let handle = client.start(mistaken, mistake).await?;
             let mut trouble = String::new();
@@ -48,5 +48,5 @@ async fn main() -> Result<()> {
         }
         Ok(())
     };
-    worker.on_trouble(move |trouble| drop(tell.send(trouble.to_owned()))).run_during(story).await?
+    worker.on_trouble(move |trouble| drop(tell.send(trouble.to_owned()))).run_during(scenario).await?
 }

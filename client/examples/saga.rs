@@ -49,11 +49,11 @@ async fn main() -> Result<()> {
     let address = std::env::args().nth(1).unwrap_or("127.0.0.1:7233".into());
     let client = Client::connect(address).queue("saga").await?;
     let worker = Worker::new(&client, "saga").workflow(order).activity(reserve).activity(undo);
-    let story = async {
+    let scenario = async {
         for town in ["Oslo", "Atlantis"] {
             println!("{:?}", client.start(order, town).await?.result().await);
         }
         Ok(())
     };
-    worker.run_during(story).await?
+    worker.run_during(scenario).await?
 }

@@ -22,11 +22,11 @@ async fn main() -> Result<()> {
     let worker = Worker::new(&client, "schedule").workflow(report).activity(print);
     let reports = client.schedule(everlog_client::new_id(), report, "eu").every(Duration::from_secs(1));
     let reports = reports.cron("0 9 * * MON-FRI").zone("Europe/Berlin").await?;
-    let story = async {
+    let scenario = async {
         while reports.describe().await?.started < 2 {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         Ok(reports.delete().await?)
     };
-    worker.run_during(story).await?
+    worker.run_during(scenario).await?
 }

@@ -17,7 +17,7 @@ async fn main() -> Result<()> {
     let client = Client::connect(address).queue("search").await?;
     client.add_search_attribute("Kilos", AttributeType::Int).await?;
     client.add_search_attribute("Delivered", AttributeType::Datetime).await?;
-    let story = async {
+    let scenario = async {
         for kilos in [10, 20, 30] {
             client.start(parcel, ()).search_attribute("Kilos", kilos).memo("note", "fragile").await?;
         }
@@ -30,5 +30,5 @@ async fn main() -> Result<()> {
         }
         Ok(())
     };
-    Worker::new(&client, "search").workflow(parcel).run_during(story).await?
+    Worker::new(&client, "search").workflow(parcel).run_during(scenario).await?
 }

@@ -100,7 +100,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).unwrap_or("http://127.0.0.1:7233".into());
     let client = Client::connect(address).queue("billing").await?;
     let worker = Worker::new(&client, "billing").workflow(subscription).activity(charge).activity(mail);
-    let story = async {
+    let scenario = async {
         let second = Duration::from_secs(1);
         let sub =
             Subscription { customer: "Ada".into(), cents: 900, trial: second, period: second, charges: 0 };
@@ -113,5 +113,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("charges: {}", handle.result().await?);
         Ok::<_, Box<dyn std::error::Error>>(())
     };
-    worker.dep(Bank).run_during(story).await?
+    worker.dep(Bank).run_during(scenario).await?
 }

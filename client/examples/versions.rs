@@ -1,4 +1,4 @@
-//! Code changes under a running workflow. A replay refuses the careless change before it is released.
+//! Code changes under a running workflow. A replay rejects the careless change before it is released.
 //!
 //! Prints: `careless: non-deterministic workflow`
 //! Prints: `old run: sent; new run: weighed and sent`
@@ -49,11 +49,11 @@ async fn main() -> Result<()> {
     }
     Replayer::new().workflow(patched).check(&history)?;
 
-    let story = async {
+    let scenario = async {
         old.send(()).await?;
         let new = client.start(patched, ()).signal_with(()).await?;
         println!("old run: {}; new run: {}", old.result().await?, new.result().await?);
         Ok(())
     };
-    worker().workflow(patched).run_during(story).await?
+    worker().workflow(patched).run_during(scenario).await?
 }

@@ -35,7 +35,7 @@ const CLEAR: &str = "everlog-clear";
 /// A value could not be turned into a payload, or a payload into the expected type.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CodecError {
-    /// The value refused to be serialised.
+    /// The value rejected to be serialised.
     #[error("cannot encode a value of type {type_name}: {reason}")]
     Encode {
         /// The Rust type.

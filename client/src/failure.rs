@@ -11,7 +11,7 @@ use crate::error::{AppError, CallError, RemoteError, TimeoutKind};
 
 /// What failures written by this crate name as their source.
 const SOURCE: &str = "everlog-rust";
-/// Causes below a failure. Servers refuse messages that are nested too deep.
+/// Causes below a failure. Servers reject messages that are nested too deep.
 const CAUSES_MAX: usize = 20;
 /// The failure type of a panic.
 pub(crate) const PANIC: &str = "Panic";

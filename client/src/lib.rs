@@ -33,7 +33,7 @@
 //!
 //! It may do whatever comes out the same each time it is run: compute, branch, loop, call functions. The
 //! world it reaches through [`Cx`] only. Clocks, random numbers, hash maps, files, threads and async
-//! runtimes are refused by `#[workflow]` where the compiler can see them, and by the engine where it
+//! runtimes are rejected by `#[workflow]` where the compiler can see them, and by the engine where it
 //! cannot: it compares each command of a replay with the history, and the input of each activity. A field that an
 //! input has gained since is no difference; for any other change there is [`Cx::patched`]. [`Replayer`] tests recorded
 //! histories against today's code.

@@ -10,9 +10,9 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::base::config::{self, Config};
-use crate::host::Application as _;
-use crate::shells::everlog::Everlog;
+use crate::server::Application as _;
+use crate::server::application::Everlog;
+use everlog_common::config::{self, Config};
 
 /// Prints a line for whoever runs a command. A reader that has seen enough, such as `head`, is no reason to panic.
 macro_rules! say {
@@ -68,7 +68,7 @@ enum Command {
     /// Make, list or check backups.
     Backup {
         #[command(flatten)]
-        keys: crate::base::encryption::Encryption,
+        keys: everlog_common::encryption::Encryption,
         #[command(subcommand)]
         command: backup::Command,
     },

@@ -18,9 +18,9 @@ static ALONE: Mutex<()> = Mutex::new(());
 #[test]
 fn a_small_demo_ends_well_and_its_table_adds_up() {
     let _alone = ALONE.lock();
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let arguments = ["--workflows", "10", "--seconds", "8", "--kills", "1", "--seed", "7", "--json"];
-    let mut demo = demo(folder.path(), &arguments);
+    let mut demo = demo(dir.path(), &arguments);
     let mut told = String::new();
     let mut stderr = demo.stderr.take().expect("a pipe");
     let reader = std::thread::spawn(move || {
@@ -56,14 +56,14 @@ fn a_small_demo_ends_well_and_its_table_adds_up() {
     for line in ["kill -9", "everybody cancels", "charges doubled", "Nothing is missing"] {
         assert!(told.contains(line), "{line}: {told}");
     }
-    assert_eq!(left_in(folder.path()), 0, "{told}");
+    assert_eq!(left_in(dir.path()), 0, "{told}");
 }
 
 #[test]
 fn an_interrupt_ends_everything_and_leaves_nothing() {
     let _alone = ALONE.lock();
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut demo = demo(folder.path(), &["--workflows", "3", "--seconds", "600", "--kills", "0"]);
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut demo = demo(dir.path(), &["--workflows", "3", "--seconds", "600", "--kills", "0"]);
     // Until the processes are shown; a line is `node 1    process 4711   API at ..`.
     let mut processes = Vec::new();
     let mut lines = BufReader::new(demo.stdout.take().expect("a pipe")).lines();
@@ -80,7 +80,7 @@ fn an_interrupt_ends_everything_and_leaves_nothing() {
     assert!(signalled.success());
     assert!(!ended(&mut demo), "an interrupted demo is no success");
     rest.join().expect("the reader ends");
-    assert_eq!(left_in(folder.path()), 0);
+    assert_eq!(left_in(dir.path()), 0);
     let deadline = Instant::now() + TEST_MAX;
     while let Some(process) = processes.iter().find(|process| is_running(**process)) {
         assert!(Instant::now() < deadline, "process {process} is still there");
@@ -89,20 +89,20 @@ fn an_interrupt_ends_everything_and_leaves_nothing() {
 }
 
 #[test]
-fn an_old_folder_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut demo = demo(folder.path(), &["--data-dir", &folder.path().to_string_lossy()]);
+fn an_old_dir_is_rejected() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut demo = demo(dir.path(), &["--data-dir", &dir.path().to_string_lossy()]);
     let mut told = String::new();
     demo.stderr.take().expect("a pipe").read_to_string(&mut told).expect("reads");
-    assert!(!ended(&mut demo) && told.contains("wants a new folder"), "{told}");
+    assert!(!ended(&mut demo) && told.contains("wants a new directory"), "{told}");
 }
 
-/// The demo, with its temporary folder in `folder`.
-fn demo(folder: &Path, arguments: &[&str]) -> Child {
+/// The demo, with its temporary directory in `dir`.
+fn demo(dir: &Path, arguments: &[&str]) -> Child {
     Command::new(EVERLOG)
         .arg("demo")
         .args(arguments)
-        .env("TMPDIR", folder)
+        .env("TMPDIR", dir)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -125,8 +125,8 @@ fn ended(demo: &mut Child) -> bool {
     }
 }
 
-fn left_in(folder: &Path) -> usize {
-    std::fs::read_dir(folder).expect("reads").count()
+fn left_in(dir: &Path) -> usize {
+    std::fs::read_dir(dir).expect("reads").count()
 }
 
 fn is_running(process: u32) -> bool {

@@ -9,7 +9,7 @@ const EVERLOG: &str = env!("CARGO_BIN_EXE_everlog");
 
 #[test]
 fn clear_messages_for_a_wrong_start() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let run = |arguments: &[&str]| {
         let output = Command::new(EVERLOG).args(arguments).stdin(Stdio::null()).output().expect("runs");
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
@@ -92,7 +92,7 @@ fn a_reader_that_goes_away_is_no_reason_to_panic() {
 fn a_small_cluster_whose_node_cannot_listen_ends() {
     const WITHIN: Duration = Duration::from_secs(30);
     let (first, taken) = ports_with_one_taken();
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let mut child = Command::new(EVERLOG)
         .args(["dev", "--nodes", "3", "--port", &first.to_string(), "--data-dir"])
         .arg(data.path())

@@ -2,7 +2,7 @@
 //! loop on the same disk in the same run, and the processor time of a record.
 //!
 //! ```text
-//! cargo run --profile dist -p everlog-raft-store --example wal_bench [folder] [seconds]
+//! cargo run --profile dist -p everlog-raft-store --example wal_bench [directory] [seconds]
 //! ```
 //!
 //! The log is used as openraft uses it: an append of one entry to one of sixteen groups, acknowledged through
@@ -41,13 +41,13 @@ const CPU_MICROS_MAX: f64 = 3.0;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
-    let folder = PathBuf::from(arguments.next().unwrap_or_else(|| "target/wal-bench".to_owned()));
+    let dir = PathBuf::from(arguments.next().unwrap_or_else(|| "target/wal-bench".to_owned()));
     let seconds: f64 = arguments.next().and_then(|seconds| seconds.parse().ok()).unwrap_or(1.0);
     let round = Duration::from_secs_f64(seconds);
 
     println!(
         "{PAYLOAD_BYTES}-byte payloads, {GROUPS} groups, {ROUNDS} rounds of {seconds} s each, in {}",
-        folder.display()
+        dir.display()
     );
     println!(
         "waiting | log, appends/s | bare loop, appends/s | ratio | log, cpu us a record | bare, cpu us a record | records a sync"
@@ -56,8 +56,8 @@ fn main() -> ExitCode {
     for waiting in WAITING {
         let (mut log, mut bare) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
-            bare.push(bare_loop(&folder, waiting, round));
-            log.push(log_round(&folder, waiting, round));
+            bare.push(bare_loop(&dir, waiting, round));
+            log.push(log_round(&dir, waiting, round));
         }
         let (log, bare) = (median(log), median(bare));
         let ratio = log.per_second / bare.per_second;
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
             ));
         }
     }
-    let _ = fs::remove_dir_all(&folder);
+    let _ = fs::remove_dir_all(&dir);
     for what in &missed {
         println!("missed: {what}");
     }
@@ -98,9 +98,9 @@ fn median(mut rounds: Vec<Measured>) -> Measured {
 }
 
 /// Appends the records of all who wait to a file, syncs, and begins again.
-fn bare_loop(folder: &Path, waiting: usize, round: Duration) -> Measured {
-    fs::create_dir_all(folder).expect("a folder");
-    let path = folder.join("bare");
+fn bare_loop(dir: &Path, waiting: usize, round: Duration) -> Measured {
+    fs::create_dir_all(dir).expect("a directory");
+    let path = dir.join("bare");
     let mut file = File::create(&path).expect("a file");
     let records = vec![7; waiting * PAYLOAD_BYTES];
     let (began, cpu) = (Instant::now(), cpu_micros());
@@ -116,10 +116,10 @@ fn bare_loop(folder: &Path, waiting: usize, round: Duration) -> Measured {
 }
 
 /// Waiters that append and wait, all on one thread, as openraft's cores share few.
-fn log_round(folder: &Path, waiting: usize, round: Duration) -> Measured {
-    let folder = folder.join("store");
-    let _ = fs::remove_dir_all(&folder);
-    let store = Store::open(&folder, Options::default()).expect("it opens");
+fn log_round(dir: &Path, waiting: usize, round: Duration) -> Measured {
+    let dir = dir.join("store");
+    let _ = fs::remove_dir_all(&dir);
+    let store = Store::open(&dir, Options::default()).expect("it opens");
     let groups: Vec<Arc<Mutex<Appender>>> = (0..GROUPS as u64)
         .map(|group| {
             let (log, _) = store.group(group, Arc::new(Nothing)).expect("a group");
@@ -151,7 +151,7 @@ fn log_round(folder: &Path, waiting: usize, round: Duration) -> Measured {
     drop(groups);
     store.close().expect("it closes");
     drop(store);
-    fs::remove_dir_all(&folder).expect("it goes");
+    fs::remove_dir_all(&dir).expect("it goes");
     measured
 }
 

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use crate::{
     Error,
     disk::Disk,
-    table::{OrderedTable, Row, shelf::FOLDER},
+    table::{OrderedTable, Row, table_set::DIR},
 };
 
 const NAME: &str = "damage";
@@ -61,9 +61,9 @@ pub(crate) struct DamageRecord {
 
 impl DamageRecord {
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<DamageRecord, Error> {
-        disk.create_folder(FOLDER).map_err(Error::io(FOLDER))?;
+        disk.create_dir(DIR).map_err(Error::io(DIR))?;
         let read = || {
-            if !disk.list(FOLDER)?.iter().any(|name| name == NAME) {
+            if !disk.list(DIR)?.iter().any(|name| name == NAME) {
                 return Ok(None);
             }
             let file = disk.open(PATH)?;
@@ -116,7 +116,7 @@ impl DamageRecord {
             file.write_at(0, damage.encode().as_bytes())?;
             file.sync_data()?;
             self.disk.rename(NEW_PATH, PATH)?;
-            self.disk.sync_folder(FOLDER)
+            self.disk.sync_dir(DIR)
         };
         if let Err(error) = write() {
             tracing::warn!(%error, "cannot record the damage; the next start has to find it again");
@@ -130,7 +130,7 @@ impl DamageRecord {
         if known.is_some() {
             let removed = match self.disk.remove(PATH) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-                removed => removed.and_then(|()| self.disk.sync_folder(FOLDER)),
+                removed => removed.and_then(|()| self.disk.sync_dir(DIR)),
             };
             removed.map_err(Error::io(PATH))?;
             *known = None;

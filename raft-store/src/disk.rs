@@ -3,9 +3,9 @@
 //! Everything that this crate writes itself goes through a [`Disk`]: the log, the checkpoint journal, the
 //! snapshots. So a test can cut the power between any two of these operations, lose what was not synced,
 //! and look at what is left (`sim`). The trait says what a file system promises and no more: a write is
-//! durable after `sync_data` of its file, a name after `sync_folder` of its folder, and neither before.
+//! durable after `sync_data` of its file, a name after `sync_dir` of its directory, and neither before.
 //!
-//! Names are relative to the disk's root, at most one folder deep, written `folder/file`.
+//! Names are relative to the disk's root, at most one directory deep, written `dir/file`.
 
 use std::{
     any::Any,
@@ -24,24 +24,24 @@ pub(crate) mod watched;
 /// A long write in the background is synced as it goes. The log shares the disk, and waits for one such piece at most.
 pub(crate) const SYNC_EVERY_BYTES: u64 = 1 << 20;
 
-/// Held for as long as nobody else may use the folder.
+/// Held for as long as nobody else may use the directory.
 pub type Lock = Box<dyn Any + Send + Sync>;
 
 /// A tree of files.
 pub trait Disk: Send + Sync + 'static {
     /// Where it is, for messages.
     fn describe(&self) -> String;
-    /// Makes a folder durably, if it is not there.
-    fn create_folder(&self, folder: &str) -> io::Result<()>;
+    /// Makes a directory durably, if it is not there.
+    fn create_dir(&self, dir: &str) -> io::Result<()>;
     /// Opens a file for reading and writing, and creates it if it is not there.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// The names of the files in a folder, sorted.
-    fn list(&self, folder: &str) -> io::Result<Vec<String>>;
+    /// The names of the files in a directory, sorted.
+    fn list(&self, dir: &str) -> io::Result<Vec<String>>;
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Gives a file another name in the same folder, in place of whatever had it.
+    /// Gives a file another name in the same directory, in place of whatever had it.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Makes creations, renames and removals in a folder durable.
-    fn sync_folder(&self, folder: &str) -> io::Result<()>;
+    /// Makes creations, renames and removals in a directory durable.
+    fn sync_dir(&self, dir: &str) -> io::Result<()>;
     /// How much more can be written, as far as that is known.
     fn free_bytes(&self) -> u64 {
         u64::MAX
@@ -114,8 +114,8 @@ impl Disk for OsDisk {
         self.root.display().to_string()
     }
 
-    fn create_folder(&self, folder: &str) -> io::Result<()> {
-        fs::create_dir_all(self.root.join(folder))?;
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        fs::create_dir_all(self.root.join(dir))?;
         File::open(&self.root)?.sync_all()
     }
 
@@ -125,9 +125,9 @@ impl Disk for OsDisk {
         Ok(Arc::new(OsFile(file)))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(self.root.join(folder))? {
+        for entry in fs::read_dir(self.root.join(dir))? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
                 names.extend(entry.file_name().into_string().ok());
@@ -145,8 +145,8 @@ impl Disk for OsDisk {
         fs::rename(self.root.join(from), self.root.join(to))
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        File::open(self.root.join(folder))?.sync_all()
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        File::open(self.root.join(dir))?.sync_all()
     }
 
     fn lock(&self, name: &str) -> io::Result<Lock> {

@@ -12,10 +12,10 @@ mod cipher;
 mod codec;
 mod damage;
 pub mod disk;
+mod force_new_cluster;
 mod group;
 mod keys;
-mod planted;
-mod refound;
+mod mutant;
 mod running_hash;
 mod scrub;
 mod snapshot;
@@ -45,7 +45,7 @@ pub use wal::{WalOptions, record::RECORD_BYTES_MAX};
 pub enum Error {
     #[error("{path}: {error}")]
     Io { path: String, error: std::io::Error },
-    #[error("another process uses the data folder {0}")]
+    #[error("another process uses the data directory {0}")]
     Locked(String),
     /// A record that was once good is not readable any more. Nothing is cut: the node must not vote as if
     /// it knew what it lost.
@@ -91,7 +91,7 @@ impl Error {
         move |error| Error::Io { path, error }
     }
 
-    /// Whether the folder has lost something that it held. What is left can't be trusted then.
+    /// Whether the directory has lost something that it held. What is left can't be trusted then.
     pub fn is_damage(&self) -> bool {
         use Error::{Corrupt, Damaged, DamagedEnd, Missing, Recorded, RowsLost, Tables};
         matches!(

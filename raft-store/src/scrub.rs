@@ -16,7 +16,7 @@ use std::{
 
 use crate::{
     damage::{DamageRecord, SLED},
-    table::{Tables, settle::Settler},
+    table::{Tables, migrate::Settler},
     wal::{Wal, segment},
 };
 

@@ -26,8 +26,8 @@ use crate::{
     table::{
         KeyRange, Mark, Tables, View,
         checkpoint::Flusher,
-        shelf::{NewFile, Shelf},
         sstable::{About, SsTable, Writer},
+        table_set::{NewFile, TableSet},
     },
 };
 
@@ -164,7 +164,7 @@ fn damaged() -> io::Error {
 
 /// A snapshot that is being received. Its file is synced as it grows.
 pub struct SnapshotWriter {
-    shelf: Arc<Shelf>,
+    table_set: Arc<TableSet>,
     file: NewFile,
     table: Writer,
     crc: u32,
@@ -174,10 +174,10 @@ pub struct SnapshotWriter {
 
 impl SnapshotWriter {
     /// Fails if the disk lacks the space for a snapshot of the expected size.
-    pub(crate) fn new(shelf: Arc<Shelf>, expected_bytes: u64) -> io::Result<SnapshotWriter> {
-        check_space(&shelf, expected_bytes.saturating_add(expected_bytes / SPARE_PART))?;
-        let file = shelf.new_file()?;
-        Ok(SnapshotWriter { shelf, table: file.writer(), file, crc: 0, bytes: 0, is_complete: false })
+    pub(crate) fn new(table_set: Arc<TableSet>, expected_bytes: u64) -> io::Result<SnapshotWriter> {
+        check_space(&table_set, expected_bytes.saturating_add(expected_bytes / SPARE_PART))?;
+        let file = table_set.new_file()?;
+        Ok(SnapshotWriter { table_set, table: file.writer(), file, crc: 0, bytes: 0, is_complete: false })
     }
 
     /// Verifies the next chunk, and writes its rows.
@@ -189,7 +189,7 @@ impl SnapshotWriter {
         }
         // The expected size was an estimate.
         self.bytes += chunk.len() as u64;
-        check_space(&self.shelf, self.bytes / SPARE_PART)?;
+        check_space(&self.table_set, self.bytes / SPARE_PART)?;
         let rows = lz4_flex::block::decompress_size_prepended(compressed).map_err(|_| damaged())?;
         self.is_complete = rows.is_empty();
         let mut rows = &rows[..];
@@ -214,8 +214,8 @@ impl SnapshotWriter {
     }
 }
 
-fn check_space(shelf: &Shelf, needed: u64) -> io::Result<()> {
-    let free = shelf.free_bytes();
+fn check_space(table_set: &TableSet, needed: u64) -> io::Result<()> {
+    let free = table_set.free_bytes();
     if free < needed {
         let why = format!("the snapshot needs {needed} bytes of free disk space, and there are {free}");
         return Err(io::Error::new(io::ErrorKind::StorageFull, why));
@@ -247,13 +247,13 @@ impl Installation<'_> {
     fn own(&self, snapshot: &SnapshotData) -> io::Result<Arc<NewFile>> {
         match &*snapshot.content {
             SnapshotContent::Hollow => {
-                let file = self.flusher.shelf.new_file()?;
+                let file = self.flusher.table_set.new_file()?;
                 file.writer().finish(About::default())?;
                 Ok(Arc::new(file))
             }
-            SnapshotContent::Received(file) if self.flusher.shelf.has(file) => Ok(file.clone()),
+            SnapshotContent::Received(file) if self.flusher.table_set.has(file) => Ok(file.clone()),
             _ => {
-                let mut copy = SnapshotWriter::new(self.flusher.shelf.clone(), 0)?;
+                let mut copy = SnapshotWriter::new(self.flusher.table_set.clone(), 0)?;
                 snapshot.stream(|chunk| copy.write(&chunk))?;
                 copy.into_file()
             }

@@ -39,16 +39,16 @@ use crate::{
         OrderedTable, Tables,
         checkpoint::{self, CheckpointOptions, Checkpointer, Flusher},
         compaction::Compactor,
-        settle::Settler,
-        shelf::Shelf,
+        migrate::Settler,
         sled_table::SledTable,
         sstable::SsTable,
+        table_set::TableSet,
     },
     types::{Machine, Types},
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
 };
 
-const TABLES_FOLDER: &str = damage::SLED;
+const TABLES_DIR: &str = damage::SLED;
 const LOCK_FILE: &str = "lock";
 
 #[derive(Clone, Copy, Debug)]
@@ -122,7 +122,7 @@ pub struct StoreMetrics {
     /// Records that were copied forward so that an old segment could go.
     pub log_moved: u64,
     pub log_segments: u64,
-    pub overlay_bytes: u64,
+    pub memtable_bytes: u64,
     pub checkpoints: u64,
     pub checkpoints_failed: u64,
     pub checkpoint_rows: u64,
@@ -146,11 +146,10 @@ pub struct StoreMetrics {
 }
 
 impl Store {
-    /// Opens the store of a folder, alone.
-    pub fn open(folder: &Path, options: Options) -> Result<Store, Error> {
-        let (disk, lock, base) = open_files(folder, &options)?;
-        let sled_bytes =
-            std::fs::metadata(folder.join(TABLES_FOLDER).join("db")).map_or(0, |file| file.len());
+    /// Opens the store of a directory, alone.
+    pub fn open(dir: &Path, options: Options) -> Result<Store, Error> {
+        let (disk, lock, base) = open_files(dir, &options)?;
+        let sled_bytes = std::fs::metadata(dir.join(TABLES_DIR).join("db")).map_or(0, |file| file.len());
         Store::assemble(disk, lock, base, sled_bytes, options)
     }
 
@@ -167,8 +166,8 @@ impl Store {
     /// # Errors
     ///
     /// If a whole SSTable, its directory block, or sled's file is unreadable. Nothing can be said of the rows then.
-    pub fn salvage(folder: &Path, options: Options) -> Result<Salvaged, Error> {
-        let (disk, _lock, base) = open_files(folder, &options)?;
+    pub fn salvage(dir: &Path, options: Options) -> Result<Salvaged, Error> {
+        let (disk, _lock, base) = open_files(dir, &options)?;
         salvage::salvage(&disk, base, &options)
     }
 
@@ -198,9 +197,9 @@ impl Store {
         let base: Arc<dyn OrderedTable> = Arc::new(WatchedTable::new(base, waits.clone()));
         let damage = Arc::new(DamageRecord::open(disk.clone())?);
         let base: Arc<dyn OrderedTable> = Arc::new(RecordingTable { table: base, damage: damage.clone() });
-        let shelf = Arc::new(Shelf::new(disk.clone(), options.key, damage.clone())?);
+        let table_set = Arc::new(TableSet::new(disk.clone(), options.key, damage.clone())?);
         let settler = Arc::new(Settler::open(&*disk, base.clone())?);
-        let sorted = shelf.open_all(settler.scrubber.last().0)?;
+        let sorted = table_set.open_all(settler.scrubber.last().0)?;
         let is_settling = settler.resume(sorted.first())?;
         settler.scrubber.opened(&*base, is_settling)?;
         if let Some(known) = damage.known() {
@@ -217,10 +216,10 @@ impl Store {
         let last = sorted.last().map_or(settler.scrubber.last().0, |newest| newest.about().last);
         let (wal, recovered) = wal::open(disk, options.wal, options.may_lack_end)?;
         let is_base_used = settler.scrubber.last().0 > 0 || is_settling;
-        let overlay_bytes_max = options.checkpoint.overlay_bytes_max;
-        let tables = Tables::new(base, is_base_used, sorted, marks, overlay_bytes_max, damage.clone());
+        let memtable_bytes_max = options.checkpoint.memtable_bytes_max;
+        let tables = Tables::new(base, is_base_used, sorted, marks, memtable_bytes_max, damage.clone());
         let barrier = wal.clone();
-        let flusher = Arc::new(Flusher::new(shelf.clone(), last, Box::new(move || barrier.barrier())));
+        let flusher = Arc::new(Flusher::new(table_set.clone(), last, Box::new(move || barrier.barrier())));
         let inner = Arc::new(Inner {
             wal,
             tables: tables.clone(),
@@ -260,7 +259,7 @@ impl Store {
         };
         let compactor = Compactor {
             tables,
-            shelf,
+            table_set,
             settler,
             options: options.checkpoint,
             is_settling,
@@ -387,7 +386,7 @@ impl Store {
 
     /// A file to receive a snapshot into, if the disk has space for one of this size.
     pub fn receive_snapshot(&self, expected_bytes: u64) -> io::Result<SnapshotWriter> {
-        SnapshotWriter::new(self.inner.flusher.shelf.clone(), expected_bytes)
+        SnapshotWriter::new(self.inner.flusher.table_set.clone(), expected_bytes)
     }
 
     pub fn metrics(&self) -> StoreMetrics {
@@ -400,7 +399,7 @@ impl Store {
             log_bytes: read(&wal.bytes),
             log_moved: read(&wal.moved),
             log_segments: self.inner.wal.extent().count as u64,
-            overlay_bytes: self.inner.tables.overlay_bytes() as u64,
+            memtable_bytes: self.inner.tables.memtable_bytes() as u64,
             checkpoints: read(&made.made),
             checkpoints_failed: read(&made.failed),
             checkpoint_rows: read(&made.rows),
@@ -435,14 +434,14 @@ impl Store {
 
     /// From now on a full disk is not waited for: what needs room on it fails, so that everybody who waits
     /// for the log can end.
-    pub fn lose_patience(&self) {
-        self.inner.wal.lose_patience();
+    pub fn lose_timeout(&self) {
+        self.inner.wal.lose_timeout();
     }
 
     /// Makes everything durable and stops the threads. Groups must have been shut down before. A store that
     /// is only dropped loses nothing either, but has to apply more of its log when it is opened again.
     pub fn close(&self) -> Result<(), Error> {
-        self.inner.wal.lose_patience();
+        self.inner.wal.lose_timeout();
         let checkpointed = self.inner.tables.last_checkpoint();
         let stopped = self.inner.stop();
         checkpointed.and(stopped)
@@ -485,13 +484,10 @@ fn persists(known: &Damage, sorted: &[Arc<SsTable>], settler: &Settler, base: &d
     }
 }
 
-fn open_files(
-    folder: &Path,
-    options: &Options,
-) -> Result<(Arc<dyn Disk>, Lock, Arc<dyn OrderedTable>), Error> {
-    let disk = OsDisk::open(folder).map_err(Error::io(folder.display().to_string()))?;
+fn open_files(dir: &Path, options: &Options) -> Result<(Arc<dyn Disk>, Lock, Arc<dyn OrderedTable>), Error> {
+    let disk = OsDisk::open(dir).map_err(Error::io(dir.display().to_string()))?;
     let lock = lock(&disk)?;
-    let base = SledTable::open(&folder.join(TABLES_FOLDER), options.cache_bytes, options.unsafe_tables)?;
+    let base = SledTable::open(&dir.join(TABLES_DIR), options.cache_bytes, options.unsafe_tables)?;
     Ok((Arc::new(disk), lock, Arc::new(base)))
 }
 
@@ -520,7 +516,7 @@ impl Inner {
     }
 
     fn stop(&self) -> Result<(), Error> {
-        self.wal.lose_patience();
+        self.wal.lose_timeout();
         self.tables.close();
         let threads = std::mem::take(&mut *self.threads());
         let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();

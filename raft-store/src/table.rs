@@ -1,7 +1,7 @@
 //! The tables: ordered rows, in memory first, then in sorted files, in sled when they have come to rest.
 //!
-//! An apply changes the *active* overlay, a sorted map in memory, and nothing else. From time to time that
-//! overlay is frozen and written out as a sorted table ([`checkpoint`]), while a new one takes the writes. A row that
+//! An apply changes the *active* memtable, a sorted map in memory, and nothing else. From time to time that
+//! memtable is frozen and written out as a sorted table ([`checkpoint`]), while a new one takes the writes. A row that
 //! comes and goes between two checkpoints never touches the disk, and a [`Deferred`] row is not even encoded.
 //! Sorted tables of about the same size are [made one](compaction), which rids them of rows that have changed or gone
 //! since. When they have become large, the rows of the oldest [come to rest](settle) in sled. Readers see all of
@@ -9,7 +9,7 @@
 //!
 //! No lock is held while the disk is read or written, so neither applies nor readers wait for it. What keeps a look at
 //! all layers consistent is that sorted tables never change, and that the durable table only ever changes to what one
-//! of them already says; when a newer overlay is frozen or written, the generation changes, and readers look again.
+//! of them already says; when a newer memtable is frozen or written, the generation changes, and readers look again.
 
 mod batch;
 pub mod checkpoint;
@@ -17,13 +17,13 @@ pub(crate) mod compaction;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory_table;
 mod merge;
+pub(crate) mod migrate;
 mod pin;
 mod scan;
 pub(crate) mod scrub;
-pub(crate) mod settle;
-pub(crate) mod shelf;
 pub mod sled_table;
 pub(crate) mod sstable;
+pub(crate) mod table_set;
 
 use std::{
     any::Any,
@@ -118,7 +118,7 @@ pub trait OrderedTable: Send + Sync + 'static {
 }
 
 /// Rows in memory.
-pub(crate) type Overlay = BTreeMap<Vec<u8>, Write>;
+pub(crate) type Memtable = BTreeMap<Vec<u8>, Write>;
 
 /// What became of a row.
 #[derive(Clone, Debug)]
@@ -130,7 +130,7 @@ pub(crate) struct Write {
 }
 
 /// Puts a later write over earlier ones of the same layer, and returns what it has replaced.
-fn put_over(rows: &mut Overlay, key: Vec<u8>, mut write: Write) -> Option<Write> {
+fn put_over(rows: &mut Memtable, key: Vec<u8>, mut write: Write) -> Option<Write> {
     match rows.entry(key) {
         Entry::Vacant(vacant) => {
             vacant.insert(write);
@@ -177,7 +177,7 @@ pub(crate) type Marks = BTreeMap<u64, Mark>;
 /// All layers above the durable table, and how far they reflect the log.
 #[derive(Default)]
 pub(crate) struct Layers {
-    active: Overlay,
+    active: Memtable,
     active_bytes: usize,
     /// Oldest first, as the next ones.
     frozen: Vec<Arc<Frozen>>,
@@ -188,12 +188,12 @@ pub(crate) struct Layers {
 }
 
 pub(crate) struct Frozen {
-    rows: Overlay,
+    rows: Memtable,
     bytes: usize,
 }
 
 impl Layers {
-    /// Makes the active overlay a frozen one.
+    /// Makes the active memtable a frozen one.
     fn freeze(&mut self) {
         self.generation += 1;
         if !self.active.is_empty() {
@@ -229,10 +229,10 @@ impl Tables {
         is_base_used: bool,
         sorted: Vec<Arc<SsTable>>,
         marks: Marks,
-        overlay_bytes_max: usize,
+        memtable_bytes_max: usize,
         damage: Arc<DamageRecord>,
     ) -> Tables {
-        let checkpoints = checkpoint::Checkpoints::new(&marks, overlay_bytes_max);
+        let checkpoints = checkpoint::Checkpoints::new(&marks, memtable_bytes_max);
         let layers = RwLock::new(Layers { sorted: Arc::new(sorted), marks, ..Layers::default() });
         let is_base_used = AtomicBool::new(is_base_used);
         Tables { shared: Arc::new(Shared { layers, base, is_base_used, checkpoints, damage }) }
@@ -306,7 +306,7 @@ impl Tables {
     }
 
     /// Bytes in memory that no checkpoint has moved yet, roughly.
-    pub fn overlay_bytes(&self) -> usize {
+    pub fn memtable_bytes(&self) -> usize {
         self.layers().bytes()
     }
 
@@ -323,7 +323,7 @@ impl Tables {
         self.layers().sorted.clone()
     }
 
-    /// Makes the active overlay a frozen one, and gives all that are frozen, with how far they reflect the log.
+    /// Makes the active memtable a frozen one, and gives all that are frozen, with how far they reflect the log.
     fn freeze(&self) -> (Vec<Arc<Frozen>>, Marks) {
         let mut layers = self.layers_mut();
         layers.freeze();
@@ -331,7 +331,7 @@ impl Tables {
         (layers.frozen.clone(), layers.marks.clone())
     }
 
-    /// Frozen overlays are a table on the disk now.
+    /// Frozen memtables are a table on the disk now.
     fn flushed(&self, frozen: &[Arc<Frozen>], table: Arc<SsTable>) {
         let mut layers = self.layers_mut();
         layers.generation += 1;

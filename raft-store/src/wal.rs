@@ -26,7 +26,7 @@ use std::{
 
 pub(crate) use open::open;
 pub(crate) use queue::Batch;
-use queue::Refusal;
+use queue::Rejection;
 pub(crate) use segment::Place;
 use segment::Segment;
 use writer::Standing;
@@ -184,12 +184,12 @@ impl Wal {
         };
         self.shared.queue.open().submit(Some(Box::new(told)));
         let closed = || Err(std::io::Error::other("the log is closed"));
-        durable.recv().unwrap_or_else(|_| closed()).map_err(Error::io(segment::FOLDER))
+        durable.recv().unwrap_or_else(|_| closed()).map_err(Error::io(segment::DIR))
     }
 
     /// Why the log takes nothing more, or why it can't grow at the moment.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
-        if let Some(Refusal { why, kind }) = self.shared.queue.refuses() {
+        if let Some(Rejection { why, kind }) = self.shared.queue.rejects() {
             let is_full = kind == std::io::ErrorKind::StorageFull;
             return Some(Trouble { why, is_full, may_pass: false });
         }
@@ -200,8 +200,8 @@ impl Wal {
     }
 
     /// From now on a full disk is not waited for: what needs room fails.
-    pub(crate) fn lose_patience(&self) {
-        self.shared.spares.lose_patience();
+    pub(crate) fn lose_timeout(&self) {
+        self.shared.spares.lose_timeout();
     }
 
     /// The bytes of records from one place on, as far as they follow each other in one segment.
@@ -320,9 +320,7 @@ impl Wal {
             };
             // One after the other: a gap between segments would look like damage.
             let removed = self.shared.disk.remove(&oldest);
-            removed
-                .and_then(|()| self.shared.disk.sync_folder(segment::FOLDER))
-                .map_err(Error::io(oldest))?;
+            removed.and_then(|()| self.shared.disk.sync_dir(segment::DIR)).map_err(Error::io(oldest))?;
             dropped += 1;
         }
     }
@@ -333,7 +331,7 @@ impl Wal {
             return Ok(());
         }
         // Nobody knows when there will be room again.
-        self.lose_patience();
+        self.lose_timeout();
         let written = self.barrier();
         self.shared.queue.close();
         self.shared.spares.close();

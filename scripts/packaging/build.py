@@ -146,7 +146,7 @@ def npm(binary, tree, out):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="such as target/dist/everlog")
-    parser.add_argument("out", type=Path, help="the folder for the packages")
+    parser.add_argument("out", type=Path, help="the directory for the packages")
     options = parser.parse_args()
     os.umask(0o022)
     with tempfile.TemporaryDirectory() as scratch:

@@ -17,87 +17,79 @@ use crate::{
     workspace::Workspace,
 };
 
-mod chore;
 mod process;
 mod server;
 mod tally;
+mod tasks;
 mod tools;
 mod workspace;
 
 /// One word after `cargo x`.
-struct Chore {
+struct Task {
     name: &'static str,
     about: &'static str,
     run: fn(&Workspace, &[String]) -> Result<Tally>,
 }
 
-const CHORES: &[Chore] = &[
-    Chore { name: "test", about: "the tests that need nothing but Rust", run: chore::test::run },
-    Chore { name: "ci", about: "everything a change must pass [--full]", run: chore::test::run_all },
-    Chore { name: "fmt", about: "format the sources (--check: only say what differs)", run: chore::fmt::run },
-    Chore {
+const CHORES: &[Task] = &[
+    Task { name: "test", about: "the tests that need nothing but Rust", run: tasks::test::run },
+    Task { name: "ci", about: "everything a change must pass [--full]", run: tasks::test::run_all },
+    Task { name: "fmt", about: "format the sources (--check: only say what differs)", run: tasks::fmt::run },
+    Task {
         name: "lint",
-        about: "formatting, clippy and cargo doc, warnings refused",
-        run: chore::lint::run,
+        about: "formatting, clippy and cargo doc, warnings rejected",
+        run: tasks::lint::run,
     },
-    Chore {
+    Task {
         name: "tidy",
         about: "what no compiler checks: banned words, long files, layers",
-        run: chore::tidy::run,
+        run: tasks::tidy::run,
     },
-    Chore { name: "purity", about: "the engine performs no effect", run: chore::purity::run },
-    Chore {
-        name: "deny",
-        about: "licences, sources and known faults of dependencies",
-        run: chore::deny::run,
-    },
-    Chore { name: "unit", about: "unit and story tests of all crates", run: chore::unit::run },
-    Chore { name: "power-cut", about: "the log survives a loss of power", run: chore::power_cut::run },
-    Chore { name: "sim", about: "seeded simulation [--seeds N] [--seed S]", run: chore::sim::run },
-    Chore { name: "planted", about: "each planted bug is caught", run: chore::planted::run },
-    Chore {
+    Task { name: "purity", about: "the engine performs no effect", run: tasks::purity::run },
+    Task { name: "deny", about: "licences, sources and known faults of dependencies", run: tasks::deny::run },
+    Task { name: "unit", about: "unit and scenario tests of all crates", run: tasks::unit::run },
+    Task { name: "power-cut", about: "the log survives a loss of power", run: tasks::power_cut::run },
+    Task { name: "sim", about: "seeded simulation [--seeds N] [--seed S]", run: tasks::sim::run },
+    Task { name: "planted", about: "each planted bug is caught", run: tasks::mutant::run },
+    Task {
         name: "cluster",
         about: "three processes, killed and stopped [TEST ...]",
-        run: chore::cluster::run,
+        run: tasks::cluster::run,
     },
-    Chore { name: "chaos", about: "all features while leaders die [--seconds N]", run: chore::chaos::run },
-    Chore {
+    Task { name: "chaos", about: "all features while leaders die [--seconds N]", run: tasks::chaos::run },
+    Task {
         name: "fuzz",
         about: "extreme requests, and three nodes [--seconds N] [--seed S]",
-        run: chore::fuzz::run,
+        run: tasks::fuzz::run,
     },
-    Chore {
-        name: "client",
-        about: "the Rust client against three nodes [TEST ...]",
-        run: chore::client::run,
-    },
-    Chore {
+    Task { name: "client", about: "the Rust client against three nodes [TEST ...]", run: tasks::client::run },
+    Task {
         name: "conformance",
-        about: "the official SDK, the CLI and the real server",
-        run: chore::conformance::run,
+        about: "the official SDK, the CLI and Temporal",
+        run: tasks::conformance::run,
     },
-    Chore {
+    Task {
         name: "upgrade",
         about: "a rolling upgrade to a second binary, and back",
-        run: chore::upgrade::run,
+        run: tasks::upgrade::run,
     },
-    Chore { name: "ui", about: "the Web UI with a browser [--only CASE]", run: chore::ui::run },
-    Chore {
+    Task { name: "ui", about: "the Web UI with a browser [--only CASE]", run: tasks::ui::run },
+    Task {
         name: "bench-wal",
-        about: "the log beside a bare loop [FOLDER] [SECONDS]",
-        run: chore::bench_wal::run,
+        about: "the log beside a bare loop [DIRECTORY] [SECONDS]",
+        run: tasks::bench_wal::run,
     },
-    Chore { name: "bench", about: "speed, beside the peers (--help)", run: chore::bench::run },
+    Task { name: "bench", about: "speed, beside the peers (--help)", run: tasks::bench::run },
 ];
 
 fn main() -> ExitCode {
     let mut arguments = env::args().skip(1);
-    let Some(chore) = arguments.next().and_then(|word| CHORES.iter().find(|chore| chore.name == word)) else {
+    let Some(tasks) = arguments.next().and_then(|word| CHORES.iter().find(|tasks| tasks.name == word)) else {
         usage();
         return ExitCode::from(2);
     };
     let arguments: Vec<String> = arguments.collect();
-    match Workspace::find().and_then(|workspace| (chore.run)(&workspace, &arguments)) {
+    match Workspace::find().and_then(|workspace| (tasks.run)(&workspace, &arguments)) {
         Ok(tally) => {
             for failure in &tally.failures {
                 println!("{FAILED}{failure}");
@@ -106,8 +98,8 @@ fn main() -> ExitCode {
             if tally.failed() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
-            eprintln!("cargo x {}: {error:#}", chore.name);
-            println!("{}", Tally::failure(format!("{}: {error:#}", chore.name)));
+            eprintln!("cargo x {}: {error:#}", tasks.name);
+            println!("{}", Tally::failure(format!("{}: {error:#}", tasks.name)));
             ExitCode::FAILURE
         }
     }
@@ -115,8 +107,8 @@ fn main() -> ExitCode {
 
 fn usage() {
     eprintln!("usage: cargo x CHORE [ARGUMENT ...]\n");
-    for chore in CHORES {
-        eprintln!("  {:12} {}", chore.name, chore.about);
+    for tasks in CHORES {
+        eprintln!("  {:12} {}", tasks.name, tasks.about);
     }
 }
 
@@ -133,7 +125,7 @@ mod tests {
         let told: Vec<&str> = rows
             .flat_map(|row| row.split('|').nth(1).unwrap_or_default().split('`').skip(1).step_by(2))
             .collect();
-        let chores: Vec<&str> = CHORES.iter().map(|chore| chore.name).collect();
+        let chores: Vec<&str> = CHORES.iter().map(|tasks| tasks.name).collect();
         assert_eq!(told, chores);
     }
 }

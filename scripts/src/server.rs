@@ -31,7 +31,7 @@ pub struct Server {
     pub process: Child,
 }
 
-/// Starts it with its data and its log in a folder, and waits until it is at rest.
+/// Starts it with its data and its log in a directory, and waits until it is at rest.
 pub fn start(program: &Path, nodes: u16, port: u16, data: &Path, arguments: &[String]) -> Result<Server> {
     let log = data.join("log");
     let mut command = Command::new(program);

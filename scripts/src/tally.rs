@@ -100,7 +100,7 @@ impl Tally {
         self.passed + self.failed()
     }
 
-    /// Refuses a part that ran nothing.
+    /// Rejects a part that ran nothing.
     pub fn not_empty(mut self, part: &str) -> Self {
         if self.ran() == 0 {
             self.failures.push(format!("{part}: not a single test ran"));

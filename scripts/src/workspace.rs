@@ -1,4 +1,4 @@
-//! Where things are: the checkout, its files, and the folder for what is expensive to make twice.
+//! Where things are: the checkout, its files, and the directory for what is expensive to make twice.
 
 use std::{
     env, fs,
@@ -20,12 +20,12 @@ pub struct Workspace {
 }
 
 impl Workspace {
-    /// The folder above this crate, as cargo sees it now: a binary that was built for another checkout
-    /// and shares its build folder must not work on that one.
+    /// The directory above this crate, as cargo sees it now: a binary that was built for another checkout
+    /// and shares its build directory must not work on that one.
     pub fn find() -> Result<Self> {
         let crate_dir = env::var_os("CARGO_MANIFEST_DIR")
             .map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from);
-        let root = crate_dir.parent().context("this crate has no folder above it")?.to_owned();
+        let root = crate_dir.parent().context("this crate has no directory above it")?.to_owned();
         if !root.join("Cargo.toml").is_file() {
             bail!("{} is not the root of the workspace", root.display());
         }
@@ -66,12 +66,12 @@ impl Workspace {
         Ok(files)
     }
 
-    /// What makes cargo take the integration tests of this folder, and no others.
+    /// What makes cargo take the integration tests of this directory, and no others.
     ///
     /// Cargo chooses the features of dependencies by the packages that are built, so a chore that names its package
     /// compiles half of them once more. Every chore takes the whole workspace, and names what it wants of it.
-    pub fn tests_in(&self, folder: &str) -> Result<Vec<String>> {
-        let path = self.path(folder).join("tests");
+    pub fn tests_in(&self, dir: &str) -> Result<Vec<String>> {
+        let path = self.path(dir).join("tests");
         let mut names = Vec::new();
         for entry in fs::read_dir(&path).with_context(|| format!("list {}", path.display()))? {
             let file = entry?.path();
@@ -106,16 +106,16 @@ impl Workspace {
     }
 }
 
-/// The folder for tools and downloads, outside every checkout, so that they are made once.
+/// The directory for tools and downloads, outside every checkout, so that they are made once.
 pub fn cache_dir() -> Result<PathBuf> {
     let base = match env::var_os("XDG_CACHE_HOME").filter(|path| !path.is_empty()) {
         Some(path) => PathBuf::from(path),
         None => PathBuf::from(env::var_os("HOME").context("neither XDG_CACHE_HOME nor HOME is set")?)
             .join(".cache"),
     };
-    let folder = base.join("everlog");
-    fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
-    Ok(folder)
+    let dir = base.join("everlog");
+    fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
+    Ok(dir)
 }
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_test_is_a_file_or_a_folder_with_a_main() -> Result<()> {
+    fn a_test_is_a_file_or_a_dir_with_a_main() -> Result<()> {
         let workspace = Workspace::find()?;
         let node = workspace.tests_in("node")?;
         assert!(node.contains(&"processes".into()) && node.contains(&"raft".into()), "{node:?}");

@@ -190,7 +190,7 @@ fn messages(evidence: &Evidence, verdict: &mut Verdict) {
     verdict.row("messages acknowledged", asked, found);
 }
 
-/// The messages in a customer's histories. A run refuses to take a message twice, but its successor does not
+/// The messages in a customer's histories. A run rejects to take a message twice, but its successor does not
 /// know it: when the answer to a message is lost and the subscription goes on as a new run before the
 /// client asks again, the same message is legally there a second time. Customers never ask for the same
 /// thing twice in a row, so it is told by that.

@@ -245,8 +245,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_key_is_charged_once_whoever_asks() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("ledger");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("ledger");
         let (one, other) = (Ledger::open(&path).expect("opens"), Ledger::open(&path).expect("opens"));
         assert_eq!(one.charge(key(1), 900, 1).await.expect("writes"), Entry::Charged);
         assert_eq!(other.charge(key(1), 900, 2).await.expect("writes"), Entry::Repeated);
@@ -258,8 +258,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_torn_line_counts_for_nothing_and_spoils_nothing() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("ledger");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("ledger");
         std::fs::write(&path, "charged sub-1/run/1 cents=9").expect("writes");
         let ledger = Ledger::open(&path).expect("opens");
         assert_eq!(ledger.charge(key(1), 900, 2).await.expect("writes"), Entry::Charged);

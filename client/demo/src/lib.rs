@@ -7,7 +7,7 @@
 //! different, the command says so and ends with an error.
 //!
 //! The demo is a user like any other: it starts nodes as an operator would and talks to them with the
-//! Rust client. It knows nothing of the engine nor of the node's code: the binary gives it a folder, and ends it
+//! Rust client. It knows nothing of the engine nor of the node's code: the binary gives it a directory, and ends it
 //! by dropping its future.
 
 use std::collections::BTreeMap;
@@ -65,10 +65,10 @@ pub struct Options {
     /// Decides who is killed and when customers change their minds; random if not given.
     #[arg(long)]
     seed: Option<u64>,
-    /// A new folder for everything that the demo writes. It stays.
-    #[arg(long, value_name = "FOLDER")]
+    /// A new directory for everything that the demo writes. It stays.
+    #[arg(long, value_name = "DIRECTORY")]
     pub data_dir: Option<PathBuf>,
-    /// Keep the temporary folder too.
+    /// Keep the temporary directory too.
     #[arg(long)]
     pub keep: bool,
     /// Print the outcome as JSON on the standard output, and what people read on the standard error.
@@ -76,32 +76,32 @@ pub struct Options {
     json: bool,
 }
 
-/// Plays in a folder, and fails if anything went wrong: then the folder has the evidence. One that the user names must
+/// Plays in a directory, and fails if anything went wrong: then the directory has the evidence. One that the user names must
 /// be new.
-pub async fn run(options: &Options, folder: &Path) -> anyhow::Result<()> {
+pub async fn run(options: &Options, dir: &Path) -> anyhow::Result<()> {
     anyhow::ensure!(
-        options.data_dir.is_none() || !folder.exists(),
-        "{} exists; the demo wants a new folder, or it would count old charges",
-        folder.display()
+        options.data_dir.is_none() || !dir.exists(),
+        "{} exists; the demo wants a new directory, or it would count old charges",
+        dir.display()
     );
-    std::fs::create_dir_all(folder)?;
+    std::fs::create_dir_all(dir)?;
     let screen = Screen::new(options.json);
-    let outcome = play(options, folder, screen.clone()).await;
+    let outcome = play(options, dir, screen.clone()).await;
     if options.keep || options.data_dir.is_some() || !matches!(outcome, Ok(true)) {
-        screen.line(&format!("Logs, ledger and data are in {}.", folder.display()));
+        screen.line(&format!("Logs, ledger and data are in {}.", dir.display()));
     }
     anyhow::ensure!(outcome?, "the demo found faults");
     Ok(())
 }
 
-/// The whole story. Says whether all is well.
-async fn play(options: &Options, folder: &Path, mut screen: Screen) -> anyhow::Result<bool> {
+/// The whole scenario. Says whether all is well.
+async fn play(options: &Options, dir: &Path, mut screen: Screen) -> anyhow::Result<bool> {
     let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let time = Duration::from_secs(options.seconds.into());
     let terms = Terms { count: options.workflows as usize, trial: TRIAL, period: PERIOD, seed };
     introduce(&screen, options, seed);
 
-    let mut processes = Processes::prepare(folder, NODES, WORKERS, QUEUE)?;
+    let mut processes = Processes::prepare(dir, NODES, WORKERS, QUEUE)?;
     let peers: BTreeMap<u64, String> =
         processes.ports.iter().map(|ports| (ports.node, ports.peer.to_string())).collect();
     let watch = Watch::start(peers.clone())?;
@@ -127,14 +127,14 @@ async fn play(options: &Options, folder: &Path, mut screen: Screen) -> anyhow::R
     };
     let (killed, ended) = tokio::select! {
         acts = acts => acts?,
-        failed = narrate(&screen, &watch, &glimpse, folder) => return Err(failed),
+        failed = narrate(&screen, &watch, &glimpse, dir) => return Err(failed),
         () = customers::curious(client.clone(), terms, &glimpse) => anyhow::bail!("nobody asks any more"),
     };
     let leaders = watch.record();
     let mut evidence = Evidence {
         customers: customers::testimony(&client, ended).await?,
         shards: leaders::replicas(&peers).await?,
-        ledger: ledger::Reader::new(&processes::ledger(folder)).read_new()?,
+        ledger: ledger::Reader::new(&processes::ledger(dir)).read_new()?,
         nodes: NODES,
         queries: glimpse.queries(),
         stale_answers: glimpse.stale_answers(),
@@ -203,8 +203,8 @@ fn show(screen: &Screen, processes: &Processes, watch: &Watch) {
 }
 
 /// Prints a line a second. Returns only with an error.
-async fn narrate(screen: &Screen, watch: &Watch, glimpse: &Glimpse, folder: &Path) -> anyhow::Error {
-    let mut book = ledger::Reader::new(&processes::ledger(folder));
+async fn narrate(screen: &Screen, watch: &Watch, glimpse: &Glimpse, dir: &Path) -> anyhow::Error {
+    let mut book = ledger::Reader::new(&processes::ledger(dir));
     let mut moment = Moment::default();
     let mut ticks = tokio::time::interval_at(Instant::now() + LINE_EVERY, LINE_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -255,7 +255,7 @@ fn report(
     let good = verdict.is_good();
     screen.line(match good {
         true => "Nothing is missing, nothing is doubled, all nodes agree.",
-        false => "Something is wrong. This is a bug in Everlog: please report it, with the folder below.",
+        false => "Something is wrong. This is a bug in Everlog: please report it, with the directory below.",
     });
     if as_json {
         let outcome = json!({

@@ -56,32 +56,32 @@ pub(super) struct Ports {
 }
 
 impl Processes {
-    /// Prepares the nodes and the workers in a folder. Nothing is started yet.
-    pub(super) fn prepare(folder: &Path, nodes: usize, workers: usize, queue: &str) -> anyhow::Result<Self> {
+    /// Prepares the nodes and the workers in a directory. Nothing is started yet.
+    pub(super) fn prepare(dir: &Path, nodes: usize, workers: usize, queue: &str) -> anyhow::Result<Self> {
         let mut all = Self { nodes: Vec::new(), workers: Vec::new(), ports: ports(nodes)? };
-        let file = folder.join("everlog.toml");
+        let file = dir.join("everlog.toml");
         fs::write(&file, configuration(&all.ports))
             .with_context(|| format!("cannot write {}", file.display()))?;
         for Ports { node, metrics, .. } in &all.ports {
-            let data = folder.join(format!("node-{node}")).display().to_string();
+            let data = dir.join(format!("node-{node}")).display().to_string();
             let (node_id, metrics) = (node.to_string(), format!("metrics.listen={metrics}"));
             let arguments = ["server", "--stop-on-stdin-end", "--config", &file.display().to_string()];
             let own = ["--node-id", &node_id, "--data-dir", &data, "--set", &metrics];
             all.nodes.push(Process {
                 name: format!("node {node}"),
                 arguments: arguments.into_iter().chain(own).map(str::to_owned).collect(),
-                log: folder.join(format!("node-{node}.log")),
+                log: dir.join(format!("node-{node}.log")),
                 running: None,
             });
         }
         let api = all.api_addresses();
         for number in 1..=workers {
-            let ledger = ledger(folder).display().to_string();
+            let ledger = ledger(dir).display().to_string();
             let arguments = ["demo-worker", "--api", &api.join(","), "--queue", queue, "--ledger", &ledger];
             all.workers.push(Process {
                 name: format!("worker {number}"),
                 arguments: arguments.map(str::to_owned).to_vec(),
-                log: folder.join(format!("worker-{number}.log")),
+                log: dir.join(format!("worker-{number}.log")),
                 running: None,
             });
         }
@@ -114,8 +114,8 @@ impl Processes {
 }
 
 /// The file that stands for the bank.
-pub(super) fn ledger(folder: &Path) -> PathBuf {
-    folder.join("ledger.txt")
+pub(super) fn ledger(dir: &Path) -> PathBuf {
+    dir.join("ledger.txt")
 }
 
 impl Process {

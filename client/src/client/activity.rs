@@ -44,7 +44,7 @@ impl OpenActivity {
     }
 
     /// Fails the attempt; another one may follow.
-    #[doc = example!(r#"client.activity(token).fail(&Error::permanent("refused")).await?;"#)]
+    #[doc = example!(r#"client.activity(token).fail(&Error::permanent("rejected")).await?;"#)]
     pub async fn fail(&self, error: &impl AppError) -> Result<(), ClientError> {
         let request = RespondActivityTaskFailedRequest {
             task_token: self.task_token()?,

@@ -352,7 +352,7 @@ impl<T: DeserializeOwned> Query<T> {
         self.client.pool.interceptors.request(Request::Query(&mut request));
         let response = match rpc!(self.client.pool, plan, query_workflow, request) {
             Ok(response) => response,
-            Err(ClientError::Refused(status))
+            Err(ClientError::Rejected(status))
                 if let Some(mut failed) = detail::<QueryFailedFailure>(&status) =>
             {
                 self.client.pool.codecs.decode(&mut failed)?;

@@ -342,7 +342,7 @@ fn with_signal(
 /// Names the run that is in the way of a start.
 pub(super) fn name_conflict(error: ClientError, id: String) -> ClientError {
     match error {
-        ClientError::Refused(status) if status.code() == Code::AlreadyExists => {
+        ClientError::Rejected(status) if status.code() == Code::AlreadyExists => {
             let run_id =
                 detail::<WorkflowExecutionAlreadyStartedFailure>(&status).map(|detail| detail.run_id);
             ClientError::AlreadyStarted { id, run_id: run_id.unwrap_or_default() }
@@ -351,7 +351,7 @@ pub(super) fn name_conflict(error: ClientError, id: String) -> ClientError {
     }
 }
 
-/// A typed detail of a refusal.
+/// A typed detail of a rejection.
 pub(super) fn detail<T: prost::Message + prost::Name + Default>(status: &Status) -> Option<T> {
     let details = everlog_proto::rpc::Status::decode(status.details()).ok()?.details;
     let named = |url: &str| url.rsplit('/').next() == Some(&T::full_name());

@@ -168,7 +168,7 @@ async fn start_and_update(
     };
     let responses = match rpc!(client.pool, plan, execute_multi_operation, request) {
         Ok(response) => response.responses,
-        Err(error) => return Err(name_conflict(first_refusal(error), id)),
+        Err(error) => return Err(name_conflict(first_rejection(error), id)),
     };
     let updated = responses.into_iter().find_map(|response| match response.response {
         Some(response::Response::UpdateWorkflow(updated)) => Some(updated),
@@ -178,20 +178,20 @@ async fn start_and_update(
     Ok((updated.outcome, updated.stage, updated.update_ref))
 }
 
-/// The refusal of the operation for which the others were not carried out either.
-fn first_refusal(error: ClientError) -> ClientError {
-    let ClientError::Refused(status) = &error else { return error };
+/// The rejection of the operation for which the others were not carried out either.
+fn first_rejection(error: ClientError) -> ClientError {
+    let ClientError::Rejected(status) = &error else { return error };
     let statuses = detail::<MultiOperationExecutionFailure>(status).unwrap_or_default().statuses;
-    let refused = |code: i32| !matches!(Code::from_i32(code), Code::Ok | Code::Aborted);
-    match statuses.into_iter().find(|status| refused(status.code)) {
-        Some(refusal) => {
+    let rejected = |code: i32| !matches!(Code::from_i32(code), Code::Ok | Code::Aborted);
+    match statuses.into_iter().find(|status| rejected(status.code)) {
+        Some(rejection) => {
             let details = everlog_proto::rpc::Status {
-                code: refusal.code,
-                message: refusal.message.clone(),
-                details: refusal.details,
+                code: rejection.code,
+                message: rejection.message.clone(),
+                details: rejection.details,
             };
             let details = prost::Message::encode_to_vec(&details).into();
-            tonic::Status::with_details(Code::from_i32(refusal.code), refusal.message, details).into()
+            tonic::Status::with_details(Code::from_i32(rejection.code), rejection.message, details).into()
         }
         None => error,
     }

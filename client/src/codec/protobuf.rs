@@ -22,7 +22,7 @@ const LEVELS_MAX: u8 = 32;
 const ENVELOPE_BEGINS: &[u8] = br#"{"$protobuf":"#;
 
 /// A message of `prost` as an argument, a result, a message or a heartbeat. It travels as `binary/protobuf`, which the
-/// official SDKs read. Generate its type with `enable_type_names()`: a payload of another type is refused.
+/// official SDKs read. Generate its type with `enable_type_names()`: a payload of another type is rejected.
 ///
 /// ```
 /// use everlog_client::{api::common::v1::WorkflowType, codec::Protobuf, prelude::*};

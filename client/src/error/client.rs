@@ -20,7 +20,7 @@ pub enum ClientError {
     /// There is no such workflow, or it is already closed.
     #[error("not found: {0}")]
     NotFound(String),
-    /// The workflow refused or failed to answer the query.
+    /// The workflow rejected or failed to answer the query.
     #[error("query failed: {0}")]
     QueryFailed(String),
     /// A value could not be encoded or decoded.
@@ -44,18 +44,18 @@ pub enum ClientError {
         /// What is wrong with it.
         reason: String,
     },
-    /// Any other refusal by the server.
+    /// Any other rejection by the server.
     #[error("{}: {}", .0.code(), .0.message())]
-    Refused(#[from] Box<tonic::Status>),
+    Rejected(#[from] Box<tonic::Status>),
 }
 
 impl ClientError {
     /// Whether the server found the request too long to read at all.
     pub(crate) fn is_too_large(&self) -> bool {
-        matches!(self, ClientError::Refused(status) if crate::client::is_too_large(status))
+        matches!(self, ClientError::Rejected(status) if crate::client::is_too_large(status))
     }
 
-    /// The gRPC code of the server's refusal, if there was one.
+    /// The gRPC code of the server's rejection, if there was one.
     #[doc = example!(
         "let is_gone = handle.cancel().await.is_err_and(|error| error.code() == Some(tonic::Code::NotFound));"
     )]
@@ -65,7 +65,7 @@ impl ClientError {
             ClientError::NotFound(_) => Some(tonic::Code::NotFound),
             ClientError::QueryFailed(_) => Some(tonic::Code::InvalidArgument),
             ClientError::Unreachable { .. } => Some(tonic::Code::Unavailable),
-            ClientError::Refused(status) => Some(status.code()),
+            ClientError::Rejected(status) => Some(status.code()),
             ClientError::Codec(_) | ClientError::Address { .. } => None,
         }
     }
@@ -75,7 +75,7 @@ impl From<tonic::Status> for ClientError {
     fn from(status: tonic::Status) -> Self {
         match status.code() {
             tonic::Code::NotFound => ClientError::NotFound(status.message().to_owned()),
-            _ => ClientError::Refused(Box::new(status)),
+            _ => ClientError::Rejected(Box::new(status)),
         }
     }
 }
@@ -106,7 +106,7 @@ pub enum ResultError<E> {
 /// An update has no value.
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
-    /// The workflow refused it, or answered with this error.
+    /// The workflow rejected it, or answered with this error.
     #[error("{0}")]
     Failed(Error),
     /// The answer could not be had.

@@ -36,14 +36,14 @@ pub(super) fn outcome(attributes: &Attributes) -> Option<(i64, Resolution)> {
             (a.initiated_event_id, Resolution::Cancelled)
         }
         Attributes::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
-            (a.initiated_event_id, refused("Terminated", "the child workflow was terminated".into()))
+            (a.initiated_event_id, rejected("Terminated", "the child workflow was terminated".into()))
         }
         Attributes::StartChildWorkflowExecutionFailedEventAttributes(a) => {
             let resolution = match a.cause() {
                 StartCause::WorkflowAlreadyExists => {
-                    refused("AlreadyStarted", format!("workflow {:?} is already started", a.workflow_id))
+                    rejected("AlreadyStarted", format!("workflow {:?} is already started", a.workflow_id))
                 }
-                cause => refused("NotStarted", cause.as_str_name().to_owned()),
+                cause => rejected("NotStarted", cause.as_str_name().to_owned()),
             };
             (a.initiated_event_id, resolution)
         }
@@ -57,7 +57,7 @@ pub(super) fn outcome(attributes: &Attributes) -> Option<(i64, Resolution)> {
             let id = a.workflow_execution.as_ref().map_or("", |execution| execution.workflow_id.as_str());
             let resolution = match a.cause() {
                 SignalCause::ExternalWorkflowExecutionNotFound => not_found(id),
-                cause => refused("NotSent", cause.as_str_name().to_owned()),
+                cause => rejected("NotSent", cause.as_str_name().to_owned()),
             };
             (a.initiated_event_id, resolution)
         }
@@ -65,7 +65,7 @@ pub(super) fn outcome(attributes: &Attributes) -> Option<(i64, Resolution)> {
             let id = a.workflow_execution.as_ref().map_or("", |execution| execution.workflow_id.as_str());
             let resolution = match a.cause() {
                 CancelCause::ExternalWorkflowExecutionNotFound => not_found(id),
-                cause => refused("NotSent", cause.as_str_name().to_owned()),
+                cause => rejected("NotSent", cause.as_str_name().to_owned()),
             };
             (a.initiated_event_id, resolution)
         }
@@ -81,9 +81,9 @@ pub(super) fn outcome(attributes: &Attributes) -> Option<(i64, Resolution)> {
 }
 
 fn not_found(id: &str) -> Resolution {
-    refused("NotFound", format!("workflow {id:?} is not running"))
+    rejected("NotFound", format!("workflow {id:?} is not running"))
 }
 
-fn refused(kind: &str, message: String) -> Resolution {
-    Resolution::Refused(Box::new(RemoteError { kind: kind.into(), message, retryable: false, cause: None }))
+fn rejected(kind: &str, message: String) -> Resolution {
+    Resolution::Rejected(Box::new(RemoteError { kind: kind.into(), message, retryable: false, cause: None }))
 }

@@ -85,8 +85,8 @@ pub(crate) struct Run {
     updates: Vec<Update>,
     /// The requests of updates whose events of acceptance do not repeat them, by id.
     admitted: BTreeMap<String, Request>,
-    /// The replies to updates that were refused.
-    refusals: Vec<Message>,
+    /// The replies to updates that were rejected.
+    rejections: Vec<Message>,
     /// Whether the last task told the code nothing.
     told_nothing: bool,
     /// Whether the history already names this crate as the worker's software.
@@ -153,7 +153,7 @@ impl Run {
             before_poll: None,
             updates: Vec::new(),
             admitted: BTreeMap::new(),
-            refusals: Vec::new(),
+            rejections: Vec::new(),
             told_nothing: false,
             sdk_recorded: false,
         })
@@ -170,9 +170,9 @@ impl Run {
         self.updates = updates;
     }
 
-    /// The replies to updates that were refused in the live step.
-    pub(crate) fn take_refusals(&mut self) -> Vec<Message> {
-        std::mem::take(&mut self.refusals)
+    /// The replies to updates that were rejected in the live step.
+    pub(crate) fn take_rejections(&mut self) -> Vec<Message> {
+        std::mem::take(&mut self.rejections)
     }
 
     /// Whether the last step may be forgotten: the server writes no events for a task that an update needed, if
@@ -411,7 +411,7 @@ impl Run {
         })))
     }
 
-    /// Hands an update to the workflow, or refuses it.
+    /// Hands an update to the workflow, or rejects it.
     fn update(&mut self, mut update: Update) -> Result<(), TaskError> {
         if self.closed {
             return Ok(());
@@ -426,7 +426,7 @@ impl Run {
         match checked {
             Ok(()) => self.accept(update),
             Err(reason) => {
-                self.refusals.push(update.refused(&reason));
+                self.rejections.push(update.rejected(&reason));
                 Ok(())
             }
         }

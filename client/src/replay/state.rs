@@ -174,7 +174,7 @@ pub(crate) enum Resolution {
     Failed(Option<Box<Failure>>),
     Cancelled,
     /// The server did not do it, or undid it.
-    Refused(Box<RemoteError>),
+    Rejected(Box<RemoteError>),
 }
 
 /// A local activity, to be run by the worker that runs the workflow.
@@ -241,7 +241,7 @@ pub(crate) struct Ticket {
     /// Built in a shielded scope: the cancellation of the workflow does not concern it.
     pub(crate) shielded: bool,
     /// Built after the cancellation, outside a shielded scope: nothing was asked for.
-    pub(crate) refused: bool,
+    pub(crate) rejected: bool,
 }
 
 /// What the history says about a value that the code computes once.

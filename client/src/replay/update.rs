@@ -1,4 +1,4 @@
-//! Updates: messages that a workflow accepts or refuses, and answers.
+//! Updates: messages that a workflow accepts or rejects, and answers.
 //!
 //! A client's request comes beside the events of a workflow task, and the workflow's replies leave beside its commands.
 //! The history has only what was accepted. So a replay takes the requests from there, after the events of the task in
@@ -75,12 +75,12 @@ impl Update {
     }
 
     /// Says that the workflow will not. No event tells of it.
-    pub(super) fn refused(self, reason: &str) -> Message {
+    pub(super) fn rejected(self, reason: &str) -> Message {
         let rejection = Rejection {
             rejected_request_message_id: self.message_id,
             rejected_request_sequencing_event_id: self.event_id,
             rejected_request: self.request,
-            failure: Some(failure::plain(reason, "Refused", false)),
+            failure: Some(failure::plain(reason, "Rejected", false)),
         };
         message(self.id, "reject", &rejection)
     }

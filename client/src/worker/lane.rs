@@ -83,8 +83,8 @@ pub(super) enum Reply {
 #[derive(Debug)]
 pub(super) struct Done {
     pub(super) commands: Vec<Command>,
-    /// The replies to updates that were refused.
-    pub(super) refusals: Vec<Message>,
+    /// The replies to updates that were rejected.
+    pub(super) rejections: Vec<Message>,
     pub(super) answers: Vec<(String, Result<Payloads, String>)>,
     /// The workflow has closed.
     pub(super) closed: bool,
@@ -429,12 +429,12 @@ impl Thread {
         };
         let answers = queries.into_iter().map(answer).collect();
         let closed = run.is_closed();
-        let (refusals, first_of_sdk) = (run.take_refusals(), !run.sdk_recorded);
+        let (rejections, first_of_sdk) = (run.take_rejections(), !run.sdk_recorded);
         // If the server forgets the task, this run has seen events that others will take the place of.
         if !closed && (heartbeat || !run.may_be_forgotten()) {
             self.cache.put(run_id, run, Vec::new(), goes_on);
         }
-        Reply::Done(Done { commands, refusals, answers, closed, heartbeat, first_of_sdk })
+        Reply::Done(Done { commands, rejections, answers, closed, heartbeat, first_of_sdk })
     }
 
     fn new_run(&self, job: &WorkflowJob) -> Result<Run, TaskError> {

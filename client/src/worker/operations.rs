@@ -117,7 +117,7 @@ pub(super) async fn handle(
         match request.variant {
             Some(request::Variant::StartOperation(start)) => begin(&shared, start, takes_failures).await,
             Some(request::Variant::CancelOperation(cancel)) => stop(&shared, &cancel.operation_token).await,
-            None => Err(refusal("NOT_IMPLEMENTED", "this worker does not know such a request")),
+            None => Err(rejection("NOT_IMPLEMENTED", "this worker does not know such a request")),
         }
     };
     // Nobody waits for the answer any more, and the next attempt needs a slot too.
@@ -172,7 +172,7 @@ async fn begin(
 ) -> Result<response::Variant, HandlerError> {
     let Some(operation) = shared.registry.find_operation(&start.service, &start.operation) else {
         let what = format!("no operation {:?} of {:?} is registered", start.operation, start.service);
-        return Err(refusal("NOT_FOUND", &what));
+        return Err(rejection("NOT_FOUND", &what));
     };
     let in_clear = |error: &Error| shared.client.pool.codecs.in_clear(&error.to_string());
     let variant = match operation(shared.client.on_queue(&shared.queue), start).await {
@@ -186,7 +186,7 @@ async fn begin(
             start_operation_response::Variant::AsyncSuccess(running)
         }
         // The cluster tries again.
-        Err(error) if error.retryable() => return Err(refusal("INTERNAL", &in_clear(&error))),
+        Err(error) if error.retryable() => return Err(rejection("INTERNAL", &in_clear(&error))),
         Err(error) if takes_failures => start_operation_response::Variant::Failure(failure::of_error(&error)),
         Err(error) => failed(&error, in_clear(&error)),
     };
@@ -214,18 +214,18 @@ async fn stop(shared: &Shared, token: &str) -> Result<response::Variant, Handler
     let token =
         URL_SAFE_NO_PAD.decode(token).ok().and_then(|token| serde_json::from_slice::<Token>(&token).ok());
     let Some(token) = token.filter(|token| token.ns == shared.client.namespace()) else {
-        return Err(refusal("BAD_REQUEST", "not a token of this worker's operations"));
+        return Err(rejection("BAD_REQUEST", "not a token of this worker's operations"));
     };
     match shared.client.handle_untyped(token.wid).cancel().await {
         // What has ended need not be stopped.
         Ok(()) | Err(ClientError::NotFound(_)) => {
             Ok(response::Variant::CancelOperation(CancelOperationResponse {}))
         }
-        Err(error) => Err(refusal("INTERNAL", &error.to_string())),
+        Err(error) => Err(rejection("INTERNAL", &error.to_string())),
     }
 }
 
-fn refusal(kind: &str, message: &str) -> HandlerError {
+fn rejection(kind: &str, message: &str) -> HandlerError {
     let failure = Some(nexus::Failure { message: message.to_owned(), ..Default::default() });
     HandlerError { error_type: kind.to_owned(), failure, ..Default::default() }
 }

@@ -30,8 +30,8 @@ use crate::retry::Backoff;
 const POLL_TIMEOUT: Duration = Duration::from_secs(70);
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// A refusal that asking again will hardly change.
-const REFUSED_WAIT_MAX: Duration = Duration::from_secs(30);
+/// A rejection that asking again will hardly change.
+const REJECTED_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a stopping worker lets the cluster end its polls, so that no task is lost on the way.
 const LAST_POLL_MAX: Duration = Duration::from_secs(2);
 
@@ -185,7 +185,7 @@ async fn run<Task, Asked>(
         let backoff = trouble.get_or_insert_with(|| {
             let reason = crate::client::explain(&status);
             tracing::warn!(queue = shared.queue, code = ?status.code(), reason, "a poll failed; polling goes on");
-            let max = if is_refusal(&status) { REFUSED_WAIT_MAX } else { WAIT_MAX };
+            let max = if is_rejection(&status) { REJECTED_WAIT_MAX } else { WAIT_MAX };
             Backoff::new(FIRST_WAIT, max)
         });
         let wait = backoff.wait();
@@ -203,7 +203,7 @@ async fn last_poll(shared: &Shared) {
     }
 }
 
-fn is_refusal(status: &Status) -> bool {
+fn is_rejection(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::NotFound | Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated

@@ -223,7 +223,7 @@ async fn complete(
     done: Done,
 ) -> Option<PollWorkflowTaskQueueResponse> {
     let stays = !done.closed && !shared.is_stopping();
-    let mut messages = done.refusals;
+    let mut messages = done.rejections;
     let (commands, mut eager_slots) = match to_wire_commands(shared, done.commands, &mut messages) {
         Ok(commands) => commands,
         Err(error) => {

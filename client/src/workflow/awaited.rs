@@ -80,7 +80,7 @@ fn outcome<Out: DeserializeOwned, E: AppError>(resolution: Resolution) -> Result
             codec::decode_one(result.as_ref()).map_err(|error| CallError::Other(codec_error(&error)))
         }
         Resolution::Failed(failure) => Err(failure::to_call_error(failure.as_deref())),
-        Resolution::Refused(error) => Err(CallError::Other(*error)),
+        Resolution::Rejected(error) => Err(CallError::Other(*error)),
         Resolution::Cancelled | Resolution::Fired => Err(CallError::Cancelled),
     }
 }

@@ -19,7 +19,7 @@ use crate::replay::state::RunState;
 
 /// The updates of one name: messages whose senders wait for an answer.
 ///
-/// One that comes before the workflow takes updates of its name is refused, and so is one that is not an `M`. What is
+/// One that comes before the workflow takes updates of its name is rejected, and so is one that is not an `M`. What is
 /// accepted is never lost; but a sender whose update is unanswered when the run closes gets an error.
 ///
 /// ```
@@ -58,7 +58,7 @@ impl<M: DeserializeOwned + 'static> Updates<M> {
         updates.validate(|_| Ok::<_, &str>(()))
     }
 
-    /// Refuses the updates for which `check` gives an error, which their senders get. No event tells of them. It may
+    /// Rejects the updates for which `check` gives an error, which their senders get. No event tells of them. It may
     /// look at the message and at what it owns, and is not called when a run is replayed.
     #[doc = example!(
         r#"let adds = cx.updates("add").validate(|cents: &u64| (*cents > 0).then_some(()).ok_or("nothing"));"#

@@ -200,25 +200,25 @@ impl Env {
             what = trouble.wait_for(Option::is_some) => {
                 what.ok().and_then(|what| what.clone()).unwrap_or_default()
             }
-            () = self.server.time.stalled(STALL_MAX) => self.story_of_a_stall().await,
+            () = self.server.time.stalled(STALL_MAX) => self.scenario_of_a_stall().await,
         }
     }
 
-    async fn story_of_a_stall(&self) -> String {
-        let mut story = "the test waits for a result, and nothing can happen any more:".to_owned();
+    async fn scenario_of_a_stall(&self) -> String {
+        let mut scenario = "the test waits for a result, and nothing can happen any more:".to_owned();
         for run in self.runs().await.unwrap_or_default() {
             if run.status != ExecutionStatus::Running {
                 continue;
             }
-            let _ = write!(story, "\n  {} {:?} is open", run.workflow_type, run.id);
+            let _ = write!(scenario, "\n  {} {:?} is open", run.workflow_type, run.id);
             let history = self.client().handle_untyped(&run.id).run(&run.run_id).history().await;
             let events = history.map(|history| history.events).unwrap_or_default();
             for event in events.iter().rev().take(EVENTS_SHOWN_MAX).rev() {
                 let name = event.event_type().as_str_name().trim_start_matches("EVENT_TYPE_");
-                let _ = write!(story, "\n    {} {name}", event.event_id);
+                let _ = write!(scenario, "\n    {} {name}", event.event_id);
             }
         }
-        story
+        scenario
     }
 
     async fn runs(&self) -> Result<Vec<Execution>, ClientError> {

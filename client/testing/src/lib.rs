@@ -1,11 +1,11 @@
 //! Tests of workflows without a server, in which a year takes milliseconds.
 //!
 //! Each test has a whole server of its own inside its process, with a clock that jumps to whatever falls due next while
-//! nobody works. So a test proves what a cluster does, with its retries, time-outs and schedules, and needs no set-up.
+//! nobody works. So a test proves what a cluster does, with its retries, timeouts and schedules, and needs no set-up.
 //!
 //! This is such a test:
 //!
-#![doc = concat!("```no_run\n", include_str!("../tests/stories/guide/subscription.rs"), "```")]
+#![doc = concat!("```no_run\n", include_str!("../tests/scenarios/guide/subscription.rs"), "```")]
 //!
 //! At its end a test replays the history of every workflow that ran, up to each of its tasks. So a workflow that
 //! depends on a clock, on chance or on the order of a hash map fails its first test, with the line. A test that waits

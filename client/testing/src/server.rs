@@ -10,13 +10,13 @@ use std::{
 };
 
 use everlog_client::{Client, Random};
+use everlog_common::{
+    config::{Config, Member},
+    time_skipping::{Skips, TimeSkipping},
+};
 use everlog_node::{
-    base::{
-        config::{Config, Member},
-        time_skipping::{Skips, TimeSkipping},
-    },
-    host,
-    shells::{everlog::Everlog, time_skipping::TestClock},
+    server::{self, application::Everlog},
+    services::time_skipping::TestClock,
 };
 use tempfile::TempDir;
 use tokio::{
@@ -42,18 +42,18 @@ pub(crate) struct Server {
     nodes: Mutex<Vec<Node>>,
     /// Bound and not listened on: the system gives these ports to nobody else, also while their node is dead.
     _ports: Vec<TcpSocket>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 /// A node with threads of its own. To drop it is to kill it: no task says goodbye.
 struct Node {
     _threads: Threads,
-    handle: host::Node,
+    handle: server::Node,
 }
 
 impl Server {
     pub(crate) async fn start(count: usize) -> Server {
-        let folder = tempfile::Builder::new().prefix("everlog-test-").tempdir().expect("a folder");
+        let dir = tempfile::Builder::new().prefix("everlog-test-").tempdir().expect("a directory");
         let ports: Vec<_> = (0..2 * count).map(|_| reserve_port().expect("a port")).collect();
         let address = |at: usize| ports[at].local_addr().expect("a port that is bound");
         let member = |at| Member {
@@ -67,7 +67,7 @@ impl Server {
         for (at, member) in members.iter().enumerate() {
             let mut config = Config {
                 node_id: member.id,
-                data_dir: folder.path().join(member.id.to_string()),
+                data_dir: dir.path().join(member.id.to_string()),
                 bootstrap_expect: count,
                 peers: members.clone(),
                 ..Config::default()
@@ -95,12 +95,12 @@ impl Server {
             clock,
             nodes: Mutex::new(nodes),
             _ports: ports,
-            _folder: folder,
+            _dir: dir,
         }
     }
 
     /// Kills the leader before some jumps of the clock, and starts it again when another node leads. Nobody works at
-    /// such a moment, so no task waits for its time-out, and a seed means the same moments in every run.
+    /// such a moment, so no task waits for its timeout, and a seed means the same moments in every run.
     pub(crate) async fn kill_leaders(&self, seed: u64) {
         let mut random = Random::from_seed(seed);
         for jumps in JUMPS_BEFORE_KILLS {
@@ -125,8 +125,8 @@ impl Node {
         let application = Arc::new(Everlog::default().with_time_skipping(clock.clone()));
         let (up, is_up) = oneshot::channel();
         runtime.0.as_ref().expect("threads that run").spawn(async move {
-            let up = |node: &host::Node, _: &host::Addresses| drop(up.send(node.clone()));
-            host::run(config, application, up, std::future::pending()).await.expect("a node of the test");
+            let up = |node: &server::Node, _: &server::Addresses| drop(up.send(node.clone()));
+            server::run(config, application, up, std::future::pending()).await.expect("a node of the test");
         });
         Node { handle: is_up.await.expect("a node that starts"), _threads: runtime }
     }

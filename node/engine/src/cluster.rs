@@ -2,8 +2,8 @@
 //! settings of task queues.
 //!
 //! It is small, it changes rarely, and everyone needs all of it. So it is one state machine, kept by
-//! shard 0 like any other state: a [`Request`] is decided into [`Fact`]s, the facts go through the log, and
-//! every node folds them. A fact carries the new value of a whole object, such as a namespace; that makes
+//! shard 0 like any other state: a [`Request`] is decided into [`Record`]s, the records go through the log, and
+//! every node folds them. A record carries the new value of a whole object, such as a namespace; that makes
 //! the fold trivial, and an old entry can never mean something else under new code.
 //!
 //! Absent on purpose: who leads what, and who is alive. That is Raft's knowledge and goes stale in a log.
@@ -44,7 +44,7 @@ pub use self::{
     api_keys::ApiKey,
     describe::Features,
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
-    members::{Member, MemberState, NodeId, NodeInfo, refound},
+    members::{Member, MemberState, NodeId, NodeInfo, force_new_cluster},
     namespace::{BadBinary, Namespace, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
     placement::{REPLICAS_DEFAULT, ShardPlacement},
     signing_key::SigningKey,
@@ -73,7 +73,7 @@ pub const FIRST_FEATURE_LEVEL: u32 = 1;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cluster {
     pub id: String,
-    /// Grows with every fact: whoever keeps a copy can tell whether it is the latest.
+    /// Grows with every record: whoever keeps a copy can tell whether it is the latest.
     pub version: u64,
     /// Entries of newer kinds may be written only up to this level, which every member can read.
     pub feature_level: u32,
@@ -103,7 +103,7 @@ pub enum Request {
     Enroll {
         voters: Vec<NodeInfo>,
     },
-    /// A node with an empty folder gets an id. It replaces a dead member of the same name or address.
+    /// A node with an empty directory gets an id. It replaces a dead member of the same name or address.
     Join {
         node: NodeInfo,
         live: Vec<NodeId>,
@@ -204,7 +204,7 @@ pub enum Request {
 
 impl Request {
     /// The thing that it is about, for the audit log. Empty if that is a namespace.
-    pub fn subject(&self) -> String {
+    pub fn entity(&self) -> String {
         match self {
             Request::Join { node, .. } | Request::Announce { node } => format!("node {}", node.name),
             Request::Drain { node, .. } | Request::Resume { node } | Request::Remove { node, .. } => {
@@ -226,7 +226,7 @@ impl Request {
 
 /// Variants are only ever appended, and their contents never change: entries of all releases stay readable.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Fact {
+pub enum Record {
     Founded {
         cluster_id: String,
         feature_level: u32,
@@ -265,7 +265,7 @@ pub enum Fact {
     SigningKey(SigningKey),
 }
 
-/// What the caller gets once the facts are committed.
+/// What the caller gets once the records are committed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
     Done,
@@ -277,12 +277,12 @@ pub enum Reply {
 
 /// Decides a request. The same request may come twice after a lost answer: where it asks for a state, the
 /// second time changes nothing.
-pub fn decide(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Fact>, Reply), Reject> {
-    let (mut facts, reply) = decide_alone(cluster, request, stamp)?;
+pub fn decide(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Record>, Reply), Reject> {
+    let (mut records, reply) = decide_alone(cluster, request, stamp)?;
     let mut after = cluster.clone();
-    facts.iter().for_each(|fact| evolve(&mut after, fact));
-    if facts.iter().any(|fact| matches!(fact, Fact::Member(_))) {
-        facts.extend(placement::follow(&after, after.placement.replicas));
+    records.iter().for_each(|record| evolve(&mut after, record));
+    if records.iter().any(|record| matches!(record, Record::Member(_))) {
+        records.extend(placement::follow(&after, after.placement.replicas));
     }
     let bytes = after.bytes();
     if bytes > CLUSTER_BYTES_MAX && bytes > cluster.bytes() {
@@ -290,11 +290,11 @@ pub fn decide(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Ve
             "the namespaces, endpoints and settings of this cluster take {CLUSTER_BYTES_MAX} bytes already"
         )));
     }
-    Ok((facts, reply))
+    Ok((records, reply))
 }
 
 /// Decides a request, however large the state has become.
-fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Fact>, Reply), Reject> {
+fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Record>, Reply), Reject> {
     match request {
         Request::Enroll { voters } => members::enroll(cluster, voters, stamp),
         Request::Join { node, live } => members::join(cluster, node, live, stamp),
@@ -341,38 +341,38 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
         Request::CreateApiKey(key) => api_keys::create(cluster, key),
         Request::RevokeApiKey { name } => api_keys::revoke(cluster, name),
         Request::SetSigningKey(_) if cluster.signing_key.is_set() => Ok((Vec::new(), Reply::Done)),
-        Request::SetSigningKey(key) => Ok((vec![Fact::SigningKey(*key)], Reply::Done)),
+        Request::SetSigningKey(key) => Ok((vec![Record::SigningKey(*key)], Reply::Done)),
     }
 }
 
-/// Folds a fact. What was committed has happened: this never fails.
-pub fn evolve(cluster: &mut Cluster, fact: &Fact) {
+/// Folds a record. What was committed has happened: this never fails.
+pub fn evolve(cluster: &mut Cluster, record: &Record) {
     cluster.version += 1;
-    match fact {
-        Fact::Founded { cluster_id, feature_level, shards } => {
+    match record {
+        Record::Founded { cluster_id, feature_level, shards } => {
             cluster.id = cluster_id.clone();
             cluster.feature_level = *feature_level;
             cluster.slots = SlotMap::even(*shards);
         }
-        Fact::Member(member) => {
+        Record::Member(member) => {
             cluster.members.insert(member.info.id, member.clone());
         }
-        Fact::Placed(placement) => cluster.placement = placement.clone(),
-        Fact::FeatureLevelRaised { level } => cluster.feature_level = *level,
-        Fact::Namespace(namespace) => cluster.put_namespace(namespace.clone()),
-        Fact::NamespacePurged { id } => cluster.drop_namespace(id),
-        Fact::TaskQueue(settings) => cluster.put_task_queue(settings.clone()),
-        Fact::Batch(batch) => batches::put(cluster, (**batch).clone()),
-        Fact::BatchMoved(moved) => batches::moved(cluster, moved),
-        Fact::BatchForgotten { namespace_id, job_id } => batches::forget(cluster, namespace_id, job_id),
-        Fact::NamespacePurgeDue { id, at } => {
+        Record::Placed(placement) => cluster.placement = placement.clone(),
+        Record::FeatureLevelRaised { level } => cluster.feature_level = *level,
+        Record::Namespace(namespace) => cluster.put_namespace(namespace.clone()),
+        Record::NamespacePurged { id } => cluster.drop_namespace(id),
+        Record::TaskQueue(settings) => cluster.put_task_queue(settings.clone()),
+        Record::Batch(batch) => batches::put(cluster, (**batch).clone()),
+        Record::BatchMoved(moved) => batches::moved(cluster, moved),
+        Record::BatchForgotten { namespace_id, job_id } => batches::forget(cluster, namespace_id, job_id),
+        Record::NamespacePurgeDue { id, at } => {
             cluster.purges.insert(id.clone(), *at);
         }
-        Fact::Endpoint(endpoint) => cluster.put_endpoint(endpoint.clone()),
-        Fact::EndpointDeleted { id } => cluster.drop_endpoint(id),
-        Fact::ApiKey(key) => cluster.put_api_key(key.clone()),
-        Fact::ApiKeyRevoked { name } => drop(Arc::make_mut(&mut cluster.api_keys).remove(name)),
-        Fact::SigningKey(key) => cluster.signing_key = *key,
+        Record::Endpoint(endpoint) => cluster.put_endpoint(endpoint.clone()),
+        Record::EndpointDeleted { id } => cluster.drop_endpoint(id),
+        Record::ApiKey(key) => cluster.put_api_key(key.clone()),
+        Record::ApiKeyRevoked { name } => drop(Arc::make_mut(&mut cluster.api_keys).remove(name)),
+        Record::SigningKey(key) => cluster.signing_key = *key,
     }
 }
 
@@ -382,8 +382,8 @@ impl Cluster {
     pub fn initial(shards: u16) -> Cluster {
         let mut cluster = Cluster::default();
         let cluster_id = "00000000-0000-4000-8000-000000000000".to_owned();
-        evolve(&mut cluster, &Fact::Founded { cluster_id, feature_level: FIRST_FEATURE_LEVEL, shards });
-        evolve(&mut cluster, &Fact::Namespace(Namespace::system(Time(0))));
+        evolve(&mut cluster, &Record::Founded { cluster_id, feature_level: FIRST_FEATURE_LEVEL, shards });
+        evolve(&mut cluster, &Record::Namespace(Namespace::system(Time(0))));
         cluster
     }
 
@@ -437,19 +437,19 @@ impl Cluster {
     }
 }
 
-pub const FACTS_KIND: u8 = b'k';
-const FACTS_VERSION: u8 = 1;
+pub const RECORDS_KIND: u8 = b'k';
+const RECORDS_VERSION: u8 = 1;
 
 /// An entry of shard 0's log that is about the cluster.
-pub fn encode_facts(facts: &[Fact]) -> Vec<u8> {
-    let mut bytes = codec::encode(FACTS_KIND, FACTS_VERSION, &());
-    facts.iter().for_each(|fact| codec::append_framed(&mut bytes, fact));
+pub fn encode_records(records: &[Record]) -> Vec<u8> {
+    let mut bytes = codec::encode(RECORDS_KIND, RECORDS_VERSION, &());
+    records.iter().for_each(|record| codec::append_framed(&mut bytes, record));
     bytes
 }
 
-/// The facts of such an entry, none of them decoded.
-pub fn fact_frames(bytes: &[u8]) -> Result<Vec<&[u8]>, CodecError> {
-    let mut rest = codec::body(FACTS_KIND, FACTS_VERSION, bytes)?;
+/// The records of such an entry, none of them decoded.
+pub fn record_frames(bytes: &[u8]) -> Result<Vec<&[u8]>, CodecError> {
+    let mut rest = codec::body(RECORDS_KIND, RECORDS_VERSION, bytes)?;
     let mut frames = Vec::new();
     while !rest.is_empty() {
         frames.push(codec::take_framed(&mut rest)?);
@@ -457,6 +457,6 @@ pub fn fact_frames(bytes: &[u8]) -> Result<Vec<&[u8]>, CodecError> {
     Ok(frames)
 }
 
-pub fn decode_facts(bytes: &[u8]) -> Result<Vec<Fact>, CodecError> {
-    fact_frames(bytes)?.into_iter().map(codec::decode_body).collect()
+pub fn decode_records(bytes: &[u8]) -> Result<Vec<Record>, CodecError> {
+    record_frames(bytes)?.into_iter().map(codec::decode_body).collect()
 }

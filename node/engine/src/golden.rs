@@ -13,22 +13,18 @@ use crate::{
         time::Time,
         token::TaskToken,
     },
-    cluster::{self, decode_facts, encode_facts},
-    runs::{
-        execution::Execution,
-        nexus::callback::OperationRef,
-        standalone::{self, Standalone, StandaloneRun},
-        todo::OwedRow,
+    cluster::{self, decode_records, encode_records},
+    entity::{
+        entry::Entry,
+        event_log,
+        quarantine::{self, Order, Quarantine},
     },
     schedule::state::ScheduleState,
     semaphore::{self, SemaphoreKey, rows::List},
-    subject::{
-        apart::{self, Apart, Order},
-        entry::Entry,
-        event_log,
-    },
-    testing::{MemoryTables, Sampler, Story, check_golden, check_golden_keys, golden_file},
+    standalone::{self, Standalone, StandaloneRun},
+    testing::{MemoryTables, Sampler, Scenario, check_golden, check_golden_keys, golden_file},
     visibility::{PageToken, Row, index::Tally},
+    workflow::{execution::Execution, nexus::callback::OperationRef, pending::PendingRow},
 };
 
 macro_rules! path {
@@ -52,13 +48,13 @@ golden! {
     heads_of_event_logs: event_log::Head = "event-log-head-1.bin";
     records_of_event_logs: event_log::Record = "event-log-record-1.bin";
     orders_for_event_logs: event_log::Order = "event-log-order-1.bin";
-    subjects_set_apart: Apart = "apart-1.bin";
+    entities_set_apart: Quarantine = "apart-1.bin";
     orders_of_operators: Order = "order-1.bin";
     schedules: ScheduleState = "schedule-1.bin";
     what_runs_on_its_own: Standalone = "standalone-1.bin";
     rows_in_lists: Row = "list-row-1.bin";
     tallies: Tally = "tally-1.bin";
-    what_rows_say_that_is_owed: OwedRow = "owed-row-1.bin";
+    what_rows_say_that_is_owed: PendingRow = "owed-row-1.bin";
     slots_of_semaphores: semaphore::Slot = "slot-1.bin";
     task_tokens: TaskToken = "task-token-1.bin";
 }
@@ -70,9 +66,9 @@ fn entries_of_shards() {
 }
 
 #[test]
-fn facts_of_the_cluster() {
-    let make = Sampler::make::<Vec<cluster::Fact>>;
-    check_golden(path!("cluster-facts-1.bin"), make, |facts| encode_facts(facts), decode_facts);
+fn records_of_the_cluster() {
+    let make = Sampler::make::<Vec<cluster::Record>>;
+    check_golden(path!("cluster-facts-1.bin"), make, |records| encode_records(records), decode_records);
 }
 
 #[test]
@@ -122,7 +118,7 @@ fn keys_of_rows() {
         let limit = SemaphoreKey::new("namespace", "limit");
         let place = semaphore::rows::place(&sampler.make());
         vec![
-            apart::row_key(&sampler.make()),
+            quarantine::row_key(&sampler.make()),
             crate::base::audit::row_key(7, at),
             semaphore::rows::key(&limit, List::Holding, &place),
             semaphore::rows::key(&limit, List::Waiting, &place),
@@ -138,7 +134,7 @@ fn keys_of_rows() {
 }
 
 /// A bit of everything, so that the log has it.
-const STORY: &str = "
+const SCENARIO: &str = "
     start     order retry=1s,2
     take      order
     finish    order activity=a
@@ -183,10 +179,10 @@ struct Log {
 #[test]
 fn an_old_log_leads_to_the_same_states() {
     let written = || {
-        let mut story = Story::new(Limits::default());
-        STORY.lines().map(str::trim).filter(|line| !line.is_empty()).for_each(|line| story.tell(line));
-        let executions = story.tables.executions().iter().map(|state| state.encode().into()).collect();
-        let entries = std::mem::take(&mut story.log).into_iter().map(ByteBuf::from).collect();
+        let mut scenario = Scenario::new(Limits::default());
+        SCENARIO.lines().map(str::trim).filter(|line| !line.is_empty()).for_each(|line| scenario.tell(line));
+        let executions = scenario.tables.executions().iter().map(|state| state.encode().into()).collect();
+        let entries = std::mem::take(&mut scenario.log).into_iter().map(ByteBuf::from).collect();
         codec::encode(0, 1, &Log { entries, executions })
     };
     let log: Log = codec::decode(0, 1, &golden_file(path!("log-1.bin"), written)).expect("a log");

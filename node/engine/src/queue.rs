@@ -13,7 +13,6 @@
 mod backlog;
 mod config;
 mod fairness;
-mod lane;
 mod map;
 mod owner;
 mod poller;
@@ -21,11 +20,12 @@ mod rate;
 mod scaling;
 mod silence;
 mod task;
+mod versioned;
 
 #[cfg(test)]
 mod property;
 #[cfg(test)]
-mod stories;
+mod scenarios;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -48,15 +48,15 @@ use crate::{
 
 pub use self::{
     config::Config,
-    lane::{place, polled_queue, routed},
     map::{BacklogStats, Description, Queues},
     owner::returned,
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
     silence::StickyWorkers,
     task::{Task, TaskKey},
+    versioned::{place, polled_queue, routed},
 };
 
-/// Tasks that wait in one queue; the excess is refused and offered again later by its shard.
+/// Tasks that wait in one queue; the excess is rejected and offered again later by its shard.
 pub const BACKLOG_TASKS_MAX: usize = 50_000;
 /// Polls that wait at one queue.
 pub const POLLS_WAITING_MAX: usize = 20_000;
@@ -69,7 +69,7 @@ pub const LONG_POLL_MARGIN: Duration = Duration::from_secs(1);
 /// A sticky queue without a poller for this long has lost its worker.
 pub const STICKY_POLLER_AWAY_MAX: Duration = Duration::from_secs(10);
 /// `matching.queryPollerUnavailableWindow`: a query that nobody could take after so long without a poller is
-/// refused a second before its time is up.
+/// rejected a second before its time is up.
 pub const QUERY_POLLER_AWAY_MAX: Duration = Duration::from_secs(20);
 /// The rate that a worker has asked for binds other workers for this long after its last poll.
 const WORKER_RATE_KEPT: Duration = Duration::from_secs(10);
@@ -133,7 +133,7 @@ pub enum Output {
         poller: Poller,
     },
     /// There are too many polls or queues already.
-    PollerRefused {
+    PollerRejected {
         queue: QueueKey,
         poller: Poller,
     },
@@ -143,10 +143,10 @@ pub enum Output {
         queue: QueueKey,
         runs: Vec<RunKey>,
     },
-    TaskRefused {
+    TaskRejected {
         queue: QueueKey,
         task: Task,
-        reason: Refusal,
+        reason: Rejection,
     },
 }
 
@@ -163,7 +163,7 @@ pub struct Match {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The backlog is full. Offer the task again later.
     Full,
     /// The worker behind a sticky queue is gone: offer the task to the normal queue. Or nobody has polled for a
@@ -242,7 +242,7 @@ impl Queue {
     pub(crate) fn offer(&mut self, now: Time, task: Task, out: &mut VecDeque<Output>) {
         self.used_at = now;
         if self.worker_is_away(now) {
-            out.push_back(self.refuse(task, Refusal::NoPoller));
+            out.push_back(self.reject(task, Rejection::NoPoller));
             return;
         }
         if self.matched.contains(&task.key, now) {
@@ -254,9 +254,9 @@ impl Queue {
             Insert::Added => self.meters.added(now, priority),
             Insert::Displaced(last) => {
                 self.meters.added(now, priority);
-                out.push_back(self.refuse(last, Refusal::Full));
+                out.push_back(self.reject(last, Rejection::Full));
             }
-            Insert::Refused(task) => out.push_back(self.refuse(task, Refusal::Full)),
+            Insert::Rejected(task) => out.push_back(self.reject(task, Rejection::Full)),
         }
         self.settle(now, out);
     }
@@ -264,7 +264,7 @@ impl Queue {
     pub(crate) fn poll(&mut self, now: Time, mut poller: Poller, out: &mut VecDeque<Output>) {
         self.used_at = now;
         if self.waiting.len() >= POLLS_WAITING_MAX {
-            out.push_back(Output::PollerRefused { queue: self.key.clone(), poller });
+            out.push_back(Output::PollerRejected { queue: self.key.clone(), poller });
             return;
         }
         let is_heeded = |rate: &f64| self.key.kind == QueueKind::Activity && rate.is_finite() && *rate >= 0.0;
@@ -310,7 +310,7 @@ impl Queue {
         }
         if sticky {
             self.polled_at = None;
-            self.refuse_all(Refusal::NoPoller, out);
+            self.reject_all(Rejection::NoPoller, out);
         }
         self.end_rate_of(now, worker_instance_key);
         self.settle(now, out);
@@ -335,7 +335,7 @@ impl Queue {
         self.backlog.sweep(now);
         self.check_silence(now, out);
         if self.worker_is_away(now) {
-            self.refuse_all(Refusal::NoPoller, out);
+            self.reject_all(Rejection::NoPoller, out);
         }
     }
 
@@ -442,11 +442,11 @@ impl Queue {
     /// A query goes on waiting if there were workers lately.
     fn late(&mut self, now: Time, task: Task, out: &mut VecDeque<Output>) {
         if !task.is_query() {
-            out.push_back(self.refuse(task, Refusal::Expired));
+            out.push_back(self.reject(task, Rejection::Expired));
         } else if self.was_polled(now) {
             self.backlog.insert(now, Task { deadline: None, ..task }, &self.config);
         } else {
-            out.push_back(self.refuse(task, Refusal::NoPoller));
+            out.push_back(self.reject(task, Rejection::NoPoller));
         }
     }
 
@@ -516,13 +516,13 @@ impl Queue {
             || self.worker_rate.as_ref().is_some_and(|rate| rate.worker == worker_instance_key)
     }
 
-    fn refuse_all(&mut self, reason: Refusal, out: &mut VecDeque<Output>) {
+    fn reject_all(&mut self, reason: Rejection, out: &mut VecDeque<Output>) {
         while let Some(task) = self.backlog.pop_any() {
-            out.push_back(self.refuse(task, reason));
+            out.push_back(self.reject(task, reason));
         }
     }
 
-    fn refuse(&self, task: Task, reason: Refusal) -> Output {
-        Output::TaskRefused { queue: self.key.clone(), task, reason }
+    fn reject(&self, task: Task, reason: Rejection) -> Output {
+        Output::TaskRejected { queue: self.key.clone(), task, reason }
     }
 }

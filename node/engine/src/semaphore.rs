@@ -100,15 +100,15 @@ pub enum Verb {
     Recall(Duration),
 }
 
-/// What happened to a semaphore in one entry. Each fact writes or removes a row, whatever was there.
+/// What happened to a semaphore in one entry. Each record writes or removes a row, whatever was there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SemaphoreChange {
     pub key: SemaphoreKey,
-    pub facts: Vec<SemaphoreFact>,
+    pub records: Vec<SemaphoreRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum SemaphoreFact {
+pub enum SemaphoreRecord {
     Waits(Ticket),
     StopsWaiting(Ticket),
     Holds(Slot),

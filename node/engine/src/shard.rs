@@ -12,11 +12,11 @@ mod deployment;
 mod held_back;
 mod outgoing;
 mod proposer;
+#[cfg(test)]
+mod scenarios;
 mod schedule;
 mod semaphore;
 mod standalone;
-#[cfg(test)]
-mod stories;
 mod workflow;
 mod world;
 
@@ -36,7 +36,7 @@ use self::{
 };
 pub use self::{
     actors::{ACTOR_WAITING_MAX, WAKES_PER_TURN_MAX},
-    proposer::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, ENTRY_FACTS_MAX, REQUEST_FACTS_BYTES_MAX},
+    proposer::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, ENTRY_RECORDS_MAX, REQUEST_RECORDS_BYTES_MAX},
     workflow::{ACTOR_IDLE_KEPT, ACTORS_IDLE_MAX, OWING_PAGE_RUNS},
     world::World,
 };
@@ -50,13 +50,10 @@ use crate::{
         time::Time,
     },
     deployment::Placement,
-    runs::{
-        message::Message,
-        reply::Reply,
-        standalone::{Kind, StandaloneKey, StandaloneRun},
-    },
+    entity::{Entity, EntityRequest, entry::Entry},
     schedule::ask::{Ask, Asked},
-    subject::{Subject, SubjectRequest, entry::Entry},
+    standalone::{Kind, StandaloneKey, StandaloneRun},
+    workflow::{message::Message, reply::Reply},
 };
 
 /// A call waits behind so many of the tasks that are offered again, however many queues have room for them.
@@ -78,12 +75,12 @@ pub enum Input {
     Follow,
     Request {
         call: Call,
-        request: SubjectRequest,
+        request: EntityRequest,
     },
     /// A request that the audit log is to have.
     Attempt {
         call: Call,
-        request: SubjectRequest,
+        request: EntityRequest,
         attempt: Box<Attempt>,
     },
     /// What a workflow answered to [`Output::Ask`].
@@ -94,12 +91,12 @@ pub enum Input {
     /// The caller is gone; what it waits for need not be answered.
     Forget {
         call: Call,
-        subject: Subject,
+        entity: Entity,
     },
     Committed {
         proposal: u64,
     },
-    /// The proposal was refused or its fate is unknown: the shard does not lead until it is told so again.
+    /// The proposal was rejected or its fate is unknown: the shard does not lead until it is told so again.
     Lost {
         proposal: u64,
     },
@@ -110,10 +107,10 @@ pub enum Input {
         read: u64,
     },
     /// An offered task, or a message, did not get through; it is repeated soon.
-    OfferRefused {
+    OfferRejected {
         run: RunKey,
     },
-    NoRoom(NoRoom),
+    QueueFull(QueueFull),
     /// The queues of these slots may have moved to another node: their pending tasks are offered again.
     QueuesMoved {
         slots: Arc<BTreeSet<u16>>,
@@ -121,7 +118,7 @@ pub enum Input {
 }
 
 impl Input {
-    pub fn request(call: Call, request: impl Into<SubjectRequest>) -> Input {
+    pub fn request(call: Call, request: impl Into<EntityRequest>) -> Input {
         Input::Request { call, request: request.into() }
     }
 }
@@ -170,7 +167,7 @@ pub struct Offer {
 
 /// A queue has no room for a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoRoom {
+pub struct QueueFull {
     pub queue: String,
     /// Tells apart what is one queue to its users, such as the versions of its workers.
     pub lane: String,
@@ -217,18 +214,18 @@ macro_rules! kinds {
         struct Kinds { $($actors: Actors<$actor>,)* }
 
         impl Kinds {
-            fn request(&mut self, now: Time, call: Call, it: SubjectRequest, world: &dyn World, out: &mut Proposer) {
+            fn request(&mut self, now: Time, call: Call, it: EntityRequest, world: &dyn World, out: &mut Proposer) {
                 match it {
-                    $(SubjectRequest::$kind(key, it) => self.$actors.request(now, call, &key, it, world, out),)*
+                    $(EntityRequest::$kind(key, it) => self.$actors.request(now, call, &key, it, world, out),)*
                 }
             }
 
-            fn forget(&mut self, now: Time, call: Call, subject: &Subject, proposer: &mut Proposer) {
-                $(if let Subject::$kind(key) = subject { self.$actors.forget(now, call, key, proposer) })*
+            fn forget(&mut self, now: Time, call: Call, entity: &Entity, proposer: &mut Proposer) {
+                $(if let Entity::$kind(key) = entity { self.$actors.forget(now, call, key, proposer) })*
             }
 
-            fn committed(&mut self, now: Time, subject: &Subject, proposer: &mut Proposer) {
-                $(if let Subject::$kind(key) = subject { self.$actors.committed(now, key, proposer) })*
+            fn committed(&mut self, now: Time, entity: &Entity, proposer: &mut Proposer) {
+                $(if let Entity::$kind(key) = entity { self.$actors.committed(now, key, proposer) })*
             }
 
             fn end_turn(&mut self, now: Time, world: &dyn World, proposer: &mut Proposer) {
@@ -254,7 +251,7 @@ macro_rules! kinds {
     };
 }
 
-// Each kind of the table in `subject.rs` with its actors. They decide in this order.
+// Each kind of the table in `entity.rs` with its actors. They decide in this order.
 kinds! {
     Workflow: workflows, workflow::Workflow;
     Schedule: schedules, schedule::Schedule;
@@ -336,16 +333,16 @@ impl Shard {
                 proposer.expect(call, *attempt);
                 self.kinds.request(now, call, request, world, proposer);
             }
-            Input::Forget { subject: Subject::Semaphore(_), .. } => {}
-            Input::Forget { call, subject } => self.kinds.forget(now, call, &subject, proposer),
+            Input::Forget { entity: Entity::Semaphore(_), .. } => {}
+            Input::Forget { call, entity } => self.kinds.forget(now, call, &entity, proposer),
             Input::Answered { ask, answer } => {
                 if let Some((key, question)) = proposer.answered(ask) {
                     self.kinds.schedules.tell(now, &key, Inbound::Answer(question, answer), proposer);
                 }
             }
             Input::Committed { proposal } => {
-                for subject in proposer.committed(proposal) {
-                    self.kinds.committed(now, &subject, proposer);
+                for entity in proposer.committed(proposal) {
+                    self.kinds.committed(now, &entity, proposer);
                 }
             }
             Input::Lost { proposal } => {
@@ -355,12 +352,12 @@ impl Shard {
             }
             Input::ReadReady { read } => proposer.read_ended(read, true),
             Input::ReadFailed { read } => proposer.read_ended(read, false),
-            Input::OfferRefused { run } => {
-                self.kinds.workflows.refused(now, &run.workflow, &run.run_id, proposer);
+            Input::OfferRejected { run } => {
+                self.kinds.workflows.rejected(now, &run.workflow, &run.run_id, proposer);
                 let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
-                self.kinds.standalones.refused(now, &activity, &run.run_id, proposer);
+                self.kinds.standalones.rejected(now, &activity, &run.run_id, proposer);
             }
-            Input::NoRoom(refusal) => self.hold(now, refusal),
+            Input::QueueFull(rejection) => self.hold(now, rejection),
             Input::QueuesMoved { slots } => {
                 self.held_back.moved(now);
                 self.kinds.workflows.forget_offers(now, &slots, proposer);
@@ -370,11 +367,11 @@ impl Shard {
         }
     }
 
-    fn hold(&mut self, now: Time, refusal: NoRoom) {
+    fn hold(&mut self, now: Time, rejection: QueueFull) {
         if !self.leads() {
             return;
         }
-        let (RunKey { workflow, run_id }, task) = (&refusal.run, &refusal.task);
+        let (RunKey { workflow, run_id }, task) = (&rejection.run, &rejection.task);
         let proposer = &mut self.proposer;
         if let OfferedTask::StandaloneActivity { .. } = task {
             let activity = StandaloneKey { kind: Kind::Activity, named: workflow.clone() };
@@ -382,7 +379,7 @@ impl Shard {
         } else {
             self.kinds.workflows.hold(now, workflow, run_id, task, proposer);
         }
-        self.held_back.add(now, refusal);
+        self.held_back.add(now, rejection);
     }
 
     /// Offers again what queues had no room for.

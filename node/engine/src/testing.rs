@@ -1,19 +1,19 @@
 //! A world in memory: tables as a sorted map and a log that commits at once or when told to.
 //!
-//! Stories and the simulation run the real shard on it. It is compiled for tests only (feature
+//! Scenarios and the simulation run the real shard on it. It is compiled for tests only (feature
 //! `testing`), and it is as strict as the real thing: an apply checks versions and folds the encoded
 //! entry, so that what a replica computes is compared with what the leader prepared.
 
 mod golden;
 mod sample;
-mod story;
+mod scenario;
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
 pub use self::{
     golden::{check_golden, check_golden_keys, golden_file},
     sample::Sampler,
-    story::{Story, check, check_with},
+    scenario::{Scenario, check, check_with},
 };
 
 use crate::{
@@ -24,15 +24,11 @@ use crate::{
         rows::{self, ApplyError, Rows, StoredState},
     },
     deployment,
-    runs::{
-        execution::Execution,
-        fact::Change,
-        run_rows,
-        standalone::{self, Standalone, StandaloneRun},
-    },
+    entity::entry::{Entry, Part},
     schedule,
     shard::World,
-    subject::entry::{Entry, Part},
+    standalone::{self, Standalone, StandaloneRun},
+    workflow::{execution::Execution, record::Change, run_rows},
 };
 
 /// The applied state of one shard.

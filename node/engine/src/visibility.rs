@@ -3,10 +3,10 @@
 //! A row is written in the same apply as the history, so a list sees every write that was acknowledged
 //! before it. Rows lie in the tables in list order, found through an index where that leaves out many; a
 //! list is a scan that decodes, filters and merges.
-//! The row of an open run holds nothing that grows with each event: as in the real server, lengths and
+//! The row of an open run holds nothing that grows with each event: as in Temporal, lengths and
 //! sizes appear when the run closes.
 //!
-//! The filter language is the real server's, with its answers to what it refuses: they were taken down
+//! The filter language is Temporal's, with its answers to what it rejects: they were taken down
 //! from a server 1.32 with an SQL store. `LIKE`, `CONTAINS`, `ORDER BY`, `LIMIT`, groups by any keyword and
 //! times such as `now-1h` are ours.
 
@@ -31,7 +31,7 @@ mod bounds;
 #[cfg(test)]
 mod property;
 #[cfg(test)]
-mod stories;
+mod scenarios;
 
 pub use self::{
     attributes::{ValueType, predefined_attributes, system_attributes},
@@ -47,7 +47,7 @@ pub(crate) use self::{fields::NAMESPACE_DIVISION, row::encode_payloads};
 
 /// A condition that holds for every run, also for those that lists hide.
 pub const ALL_DIVISIONS: &str = "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";
-/// Longer queries are refused before they are read.
+/// Longer queries are rejected before they are read.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
 /// How deeply a query may nest parentheses and negations.
 pub const QUERY_DEPTH_MAX: usize = 32;

@@ -10,7 +10,7 @@
 mod query;
 
 #[cfg(test)]
-mod stories;
+mod scenarios;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

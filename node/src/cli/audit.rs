@@ -13,9 +13,9 @@ use everlog_engine::base::{audit::AuditRecord, time::Time};
 use serde_json::json;
 
 use super::{cluster::request, complain, cursor_file, operator::AnyNode, server::runtime};
-use crate::shells::{
-    audit::{AuditCursor, PAGE_RECORDS},
-    messages::{NodeMessage, NodeReply},
+use crate::{
+    runtime::rpc::{NodeMessage, NodeReply},
+    services::audit::{AuditCursor, PAGE_RECORDS},
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -91,6 +91,6 @@ pub(super) fn run(options: Options) -> Result<()> {
 fn line(AuditRecord { at, shard, index, act, .. }: &AuditRecord) -> serde_json::Value {
     json!({
         "time": at.proto().to_string(), "who": act.principal.to_string(), "from": act.from, "operation": act.operation,
-        "namespace": act.namespace, "subject": act.subject, "outcome": act.outcome, "shard": shard, "index": index,
+        "namespace": act.namespace, "subject": act.entity, "outcome": act.outcome, "shard": shard, "index": index,
     })
 }

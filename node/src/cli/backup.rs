@@ -12,20 +12,20 @@ use super::{
     operator::AnyNode,
     server::{NodeOptions, runtime},
 };
-use crate::base::{clock::Clock, encryption::Encryption};
-use crate::shells::{
-    backup::{self, BackupStatus, file::Summary, target::Target},
-    messages::{NodeMessage, NodeReply},
+use crate::{
+    admin::backup::{self, BackupStatus, file::Summary, target::Target},
+    runtime::rpc::{NodeMessage, NodeReply},
 };
+use everlog_common::{clock::Clock, encryption::Encryption};
 
 /// Between this machine and a node.
-const CLOCKS_APART_MAX: Duration = Duration::from_secs(60);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Back up a running cluster: all shards at one moment, in one file.
     Create {
-        /// A folder, one in an object store (`s3://`, `gs://`, `az://`), or `-` for the standard output.
+        /// A directory, one in an object store (`s3://`, `gs://`, `az://`), or `-` for the standard output.
         target: String,
         /// Write only the changes since the newest backup there, if the logs still have them.
         #[arg(long)]
@@ -33,11 +33,11 @@ pub(super) enum Command {
         #[command(flatten)]
         node: AnyNode,
     },
-    /// Show the backups in a folder, the oldest first.
+    /// Show the backups in a directory, the oldest first.
     List { target: String },
     /// Read a whole backup and those that it builds on, and compare their checksums.
     Verify {
-        /// A file, or a folder for its newest backup.
+        /// A file, or a directory for its newest backup.
         source: String,
     },
     /// Show how the scheduled backups fare. Fails if the last one has failed, or is overdue.
@@ -46,7 +46,7 @@ pub(super) enum Command {
 
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// A file, or a folder for its newest backup; also in an object store.
+    /// A file, or a directory for its newest backup; also in an object store.
     source: String,
     #[command(flatten)]
     node: NodeOptions,
@@ -72,7 +72,9 @@ pub(super) fn restore(options: Restore) -> Result<()> {
     let config = options.node.load()?;
     let (mut target, name) = find(&options.source, &config.encryption)?;
     tell("is restored", &backup::restore::restore(&config, &mut target, &name)?);
-    say!("Start `everlog server` with the same options, and further nodes with empty folders and `--join`.");
+    say!(
+        "Start `everlog server` with the same options, and further nodes with empty directories and `--join`."
+    );
     Ok(())
 }
 
@@ -80,7 +82,7 @@ fn create(target: &str, keys: &Encryption, is_incremental: bool, address: &str) 
     let status = Handle::current().block_on(ask(address))?;
     ensure!(status.initialized, "the cluster is not formed yet");
     if target == "-" {
-        ensure!(!is_incremental, "an incremental backup needs the folder of the earlier ones");
+        ensure!(!is_incremental, "an incremental backup needs the directory of the earlier ones");
         return fetch(address, String::new(), &mut std::io::stdout().lock());
     }
     let mut target = Target::new(target, keys)?;
@@ -139,11 +141,11 @@ async fn status(address: &str) -> Result<()> {
     age.inspect(|age| say!("the newest one is {age} s old"));
     ensure!(error.is_none(), "the last attempt has failed: {}", error.unwrap_or_default());
     let age = age.context("there is none yet")?;
-    ensure!(age / 2 <= every_seconds.max(CLOCKS_APART_MAX.as_secs()), "a backup is overdue");
+    ensure!(age / 2 <= every_seconds.max(CLOCK_SKEW_MAX.as_secs()), "a backup is overdue");
     Ok(())
 }
 
-/// The backup that a source means. A folder that leaves a doubt means none.
+/// The backup that a source means. A directory that leaves a doubt means none.
 fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
     let (mut target, name) = Target::of_source(source, keys)?;
     if let Some(name) = name {
@@ -153,7 +155,7 @@ fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
     for name in target.names()?.into_keys() {
         let header =
             target.header(&name).with_context(|| format!("name one file, since {name} is unreadable"))?;
-        let is_past = header.time <= Clock::default().time() + CLOCKS_APART_MAX;
+        let is_past = header.time <= Clock::default().time() + CLOCK_SKEW_MAX;
         ensure!(is_past, "name one file, since {name} was made under a clock that was ahead");
         let is_same = *cluster_id.get_or_insert(header.cluster_id.clone()) == header.cluster_id;
         ensure!(is_same, "name one file, since {source} has backups of several clusters");

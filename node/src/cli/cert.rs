@@ -1,4 +1,4 @@
-//! `everlog cert`: a small authority in a folder, for those who have none.
+//! `everlog cert`: a small authority in a directory, for those who have none.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
-use crate::base::config::PEER_NAME;
+use everlog_common::config::PEER_NAME;
 
 const AUTHORITY: &str = "ca";
 const AUTHORITY_DAYS: u16 = 3_650;
@@ -29,7 +29,7 @@ pub(super) struct Options {
     hosts: Vec<String>,
     /// Where the files go. The authority, ca.pem and ca.key, is made there if there is none.
     #[arg(long, default_value = "certs")]
-    folder: PathBuf,
+    dir: PathBuf,
     #[arg(long, default_value_t = 365)]
     days: u16,
 }
@@ -44,17 +44,17 @@ enum Holder {
     Client,
 }
 
-pub(super) fn run(Options { holder, name, mut hosts, folder, days }: Options) -> Result<()> {
+pub(super) fn run(Options { holder, name, mut hosts, dir, days }: Options) -> Result<()> {
     ensure!(!["", AUTHORITY, PEER_NAME].contains(&&*name) && !name.contains('/'), "choose another name");
     ensure!(holder == Holder::Node || hosts.is_empty(), "only a node has hosts");
-    fs::create_dir_all(&folder)?;
-    let [certificate, key] = files(&folder, AUTHORITY);
+    fs::create_dir_all(&dir)?;
+    let [certificate, key] = files(&dir, AUTHORITY);
     if !certificate.exists() {
         let (mut authority, key) =
             (parameters("Everlog authority", Vec::new(), AUTHORITY_DAYS)?, KeyPair::generate()?);
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        save(&folder, AUTHORITY, &authority.self_signed(&key)?, &key)?;
+        save(&dir, AUTHORITY, &authority.self_signed(&key)?, &key)?;
     }
     let key = fs::read_to_string(&key).with_context(|| format!("{} cannot be read", key.display()))?;
     let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(certificate)?, KeyPair::from_pem(&key)?)?;
@@ -64,7 +64,7 @@ pub(super) fn run(Options { holder, name, mut hosts, folder, days }: Options) ->
     wanted.use_authority_key_identifier_extension = true;
     wanted.extended_key_usages = vec![Purpose::ClientAuth];
     wanted.extended_key_usages.extend((holder == Holder::Node).then_some(Purpose::ServerAuth));
-    save(&folder, &name, &wanted.signed_by(&key, &issuer)?, &key)
+    save(&dir, &name, &wanted.signed_by(&key, &issuer)?, &key)
 }
 
 fn parameters(name: &str, hosts: Vec<String>, days: u16) -> Result<CertificateParams> {
@@ -75,14 +75,14 @@ fn parameters(name: &str, hosts: Vec<String>, days: u16) -> Result<CertificatePa
     Ok(parameters)
 }
 
-fn files(folder: &Path, name: &str) -> [PathBuf; 2] {
-    ["pem", "key"].map(|ending| folder.join(format!("{name}.{ending}")))
+fn files(dir: &Path, name: &str) -> [PathBuf; 2] {
+    ["pem", "key"].map(|ending| dir.join(format!("{name}.{ending}")))
 }
 
 /// Each file appears as a whole, and only its owner may read it.
-fn save(folder: &Path, name: &str, certificate: &rcgen::Certificate, key: &KeyPair) -> Result<()> {
-    for (path, text) in files(folder, name).into_iter().zip([certificate.pem(), key.serialize_pem()]).rev() {
-        let mut file = tempfile::NamedTempFile::new_in(folder)?;
+fn save(dir: &Path, name: &str, certificate: &rcgen::Certificate, key: &KeyPair) -> Result<()> {
+    for (path, text) in files(dir, name).into_iter().zip([certificate.pem(), key.serialize_pem()]).rev() {
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
         file.write_all(text.as_bytes())?;
         file.persist(&path)?.sync_all()?;
         say!("{} is written", path.display());

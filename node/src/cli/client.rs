@@ -10,17 +10,17 @@ use anyhow::{Context, Result};
 use clap::Args;
 use http_body_util::BodyExt as _;
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{self, Instant, sleep};
 use tonic::{Code, Request, Status, client::Grpc, metadata::AsciiMetadataValue};
 use tonic_prost::ProstCodec;
 
 use super::complain;
-use crate::base::{bounds::PEER_MESSAGE_BYTES_MAX, tls};
+use everlog_common::{limits::PEER_MESSAGE_BYTES_MAX, tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call is repeated, unless its command runs for ever.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
@@ -100,15 +100,17 @@ impl Client {
         service: &str,
         method: &str,
         request: &(impl Message + Clone + 'static),
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Answer, Status> {
         let (began, mut backoff) = (Instant::now(), Backoff::default());
         loop {
             let origin = &self.origins[self.failures.load(Ordering::Relaxed) % self.origins.len()];
-            let called =
-                timeout(CALL_TIMEOUT, self.once(origin, format!("/{service}/{method}"), request.clone()));
+            let called = time::timeout(
+                CALL_TIMEOUT,
+                self.once(origin, format!("/{service}/{method}"), request.clone()),
+            );
             match called.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
-                Err(status) if may_pass(status.code()) && began.elapsed() < patience => {
+                Err(status) if may_pass(status.code()) && began.elapsed() < timeout => {
                     self.failures.fetch_add(1, Ordering::Relaxed);
                     backoff.wait(&format!("{origin}: {}", status.message())).await;
                 }

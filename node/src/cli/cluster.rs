@@ -3,8 +3,8 @@
 //! Any node's peer address will do: it knows the others, and each of them is asked for its own
 //! account. A node that doesn't answer is shown as such and makes the exit code non-zero.
 
-mod apart;
 mod members;
+mod quarantine;
 mod recover;
 mod vouch;
 
@@ -17,13 +17,13 @@ use everlog_proto::cluster as proto;
 use serde_json::json;
 
 use super::{operator::explain, server::runtime};
-use crate::api::status::of_reject;
-use crate::consensus::peer;
-use crate::host::admin::status_json;
-use crate::shells::messages::{NodeMessage, NodeReply};
+use crate::admin::service::status_json;
+use crate::runtime::rpc::{NodeMessage, NodeReply};
+use everlog_api::status::of_reject;
+use everlog_raft::transport;
 
 /// How long a node that was just started may take until it listens.
-const START_PATIENCE: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may take to answer a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const START_LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -91,7 +91,7 @@ enum Command {
     /// Show the hash of each shard's state on each node; equal indexes must have equal hashes.
     Hashes,
     /// Show what is set apart because a change of it does not apply, or end that.
-    Apart(apart::Options),
+    Quarantine(quarantine::Options),
 }
 
 /// A node's answer, or why there is none.
@@ -119,14 +119,14 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             Command::Resume(target) => members::resume(&address, &target).await,
             Command::TransferLeader { shard, to } => transfer(&address, shard, to).await,
             Command::Hashes => hashes(&address, options.json).await,
-            Command::Apart(asked) => apart::run(&address, options.json, asked).await,
+            Command::Quarantine(asked) => quarantine::run(&address, options.json, asked).await,
         }
     })
 }
 
 async fn init(address: &str) -> anyhow::Result<()> {
     // Whoever starts the nodes by a script forms the cluster in its next line.
-    let deadline = Instant::now() + START_PATIENCE;
+    let deadline = Instant::now() + START_TIMEOUT;
     while let Err(error) = ask(address).await {
         anyhow::ensure!(Instant::now() < deadline, error);
         tokio::time::sleep(START_LOOK_EVERY).await;
@@ -360,7 +360,7 @@ async fn ask_all(address: &str) -> anyhow::Result<Vec<Answer>> {
     Ok(futures::future::join_all(answers).await)
 }
 
-/// Sends a request to the shells of a node. A refusal is an error.
+/// Sends a request to the shells of a node. A rejection is an error.
 pub(super) async fn request(address: &str, message: NodeMessage) -> anyhow::Result<NodeReply> {
     let mut client = connect(address).await?;
     let asked = client.ask(proto::InternalMessage { payload: message.encode() });
@@ -375,7 +375,8 @@ pub(super) async fn request(address: &str, message: NodeMessage) -> anyhow::Resu
 
 pub(super) async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
     let mut client = connect(address).await?;
-    let answer = tokio::time::timeout(peer::STATUS_TIMEOUT * 2, client.status(proto::StatusRequest {})).await;
+    let answer =
+        tokio::time::timeout(transport::STATUS_TIMEOUT * 2, client.status(proto::StatusRequest {})).await;
     let answer = answer.map_err(|_| anyhow::anyhow!("{address} does not answer"))?;
     // A node has an answer to this question, so whoever fails is none, or another port of one.
     let answer = answer.map_err(|status| {
@@ -384,7 +385,7 @@ pub(super) async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
         match status.code() {
             tonic::Code::Unavailable => anyhow::anyhow!("{address} does not answer: {why}"),
             _ => anyhow::anyhow!(
-                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or refuses you: {why}"
+                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or rejects you: {why}"
             ),
         }
     });
@@ -394,7 +395,7 @@ pub(super) async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
 pub(super) async fn connect(
     address: &str,
 ) -> anyhow::Result<proto::admin_client::AdminClient<tonic::transport::Channel>> {
-    peer::admin_client(address).await.map_err(plain)
+    transport::admin_client(address).await.map_err(plain)
 }
 
 pub(super) fn plain(status: tonic::Status) -> anyhow::Error {

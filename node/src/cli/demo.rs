@@ -1,22 +1,22 @@
-//! `everlog demo`: the crate `everlog-demo`, with the threads, signals and folders of this program.
+//! `everlog demo`: the crate `everlog-demo`, with the threads, signals and directories of this program.
 
 use everlog_demo::{Options, WorkerOptions};
 
 use super::dev::{DataDir, stopped};
 use super::{runtime, signalled, start_log};
-use crate::base::config::{Log, LogFormat};
+use everlog_common::config::{Log, LogFormat};
 
 pub(super) fn run(options: &Options) -> anyhow::Result<()> {
-    let mut folder = DataDir::choose(options.data_dir.as_deref(), "demo")?;
+    let mut dir = DataDir::choose(options.data_dir.as_deref(), "demo")?;
     if options.keep {
-        folder.keep();
+        dir.keep();
     }
     runtime()?.block_on(async {
         tokio::select! {
-            outcome = everlog_demo::run(options, folder.path()) => {
+            outcome = everlog_demo::run(options, dir.path()) => {
                 if outcome.is_err() {
                     // The evidence stays.
-                    folder.keep();
+                    dir.keep();
                 }
                 outcome
             }

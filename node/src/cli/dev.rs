@@ -4,7 +4,7 @@
 //! on a machine of its own, so that one can be killed to see what happens; this process only starts
 //! them, starts a dead one again, and stops them all.
 //!
-//! Without `--data-dir` the data is in a folder below the system's folder for temporary files and goes
+//! Without `--data-dir` the data is in a directory below the system's directory for temporary files and goes
 //! when the command ends; with it, the data stays.
 
 use std::{
@@ -15,11 +15,11 @@ use std::{
 use clap::Args;
 use everlog_proto::api::enums::v1::IndexedValueType;
 
-use crate::api::backend::DEFAULT_NAMESPACE;
-use crate::base::config::{self, Config, LogFormat, Member};
-use crate::base::time_skipping::Skips;
 use crate::cli::{reload::Hangups, run_node, runtime, signalled, start_log, stdin_ended};
-use crate::shells::{cluster::Founding, everlog::Everlog, time_skipping::TestClock};
+use crate::{runtime::cluster::Bootstrap, server::application::Everlog, services::time_skipping::TestClock};
+use everlog_api::backend::DEFAULT_NAMESPACE;
+use everlog_common::config::{self, Config, LogFormat, Member};
+use everlog_common::time_skipping::Skips;
 
 mod children;
 mod data_dir;
@@ -28,7 +28,7 @@ pub(crate) use data_dir::DataDir;
 
 /// The ports of one kind are this far from those of the next.
 const PORT_STEP: u16 = 100;
-/// The HTTP port is this far from that of the API, as at the real server.
+/// The HTTP port is this far from that of the API, as at Temporal.
 const HTTP_PORT_STEP: u16 = 10;
 
 #[derive(Debug, Args)]
@@ -51,10 +51,10 @@ pub struct Options {
     /// Serve the Web UI on this port, and the cluster's own page at `/everlog`.
     #[arg(long)]
     ui_port: Option<u16>,
-    /// The folder with the files of the Web UI. Without it they come from the `temporal` program.
-    #[arg(long, value_name = "FOLDER", requires = "ui_port")]
+    /// The directory with the files of the Web UI. Without it they come from the `temporal` program.
+    #[arg(long, value_name = "DIRECTORY", requires = "ui_port")]
     ui_assets: Option<PathBuf>,
-    /// Where the data is kept; a temporary folder if not given.
+    /// Where the data is kept; a temporary directory if not given.
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// How many nodes to run.
@@ -93,8 +93,8 @@ pub struct Options {
 }
 
 impl Options {
-    fn founding(&self) -> Founding {
-        let mut founding = Founding::default();
+    fn founding(&self) -> Bootstrap {
+        let mut founding = Bootstrap::default();
         founding.search_attributes.extend(self.search_attribute.iter().cloned());
         let others = self.namespace.iter().filter(|name| *name != DEFAULT_NAMESPACE);
         founding.namespaces.extend(others.cloned());

@@ -21,10 +21,10 @@ use everlog_proto::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    client::{Client, PATIENCE, Server},
+    client::{Client, Server, TIMEOUT},
     cursor_file, runtime,
 };
-use crate::api::{checks::dynamic_config, grpc::service::EVENT_SERVICE, http::json_of_event};
+use everlog_api::{checks::dynamic_config, grpc::service::EVENT_SERVICE, http::json_of_event};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -119,7 +119,7 @@ pub(super) fn run(options: Options) -> Result<()> {
             namespace: client.namespace.clone(),
             retention: Some(proto_duration(retention)),
         };
-        let UpdateEventLogResponse {} = call(&client, "UpdateEventLog", &request, PATIENCE).await?;
+        let UpdateEventLogResponse {} = call(&client, "UpdateEventLog", &request, TIMEOUT).await?;
         say!("the event log of {} is {}", client.namespace, if retention.is_zero() { "off" } else { "on" });
         Ok(())
     })
@@ -147,10 +147,10 @@ async fn follow(options: Options) -> Result<()> {
         page_size: sink.page_size(),
         ..ReadEventsRequest::default()
     };
-    let patience = if options.follow { Duration::MAX } else { PATIENCE };
+    let timeout = if options.follow { Duration::MAX } else { TIMEOUT };
     loop {
         request.cursor.clone_from(&checkpoint.cursor);
-        let page: ReadEventsResponse = call(&client, "ReadEvents", &request, patience).await?;
+        let page: ReadEventsResponse = call(&client, "ReadEvents", &request, timeout).await?;
         if !page.events.is_empty() {
             sink.deliver(&page.events, &mut checkpoint).await?;
         }
@@ -170,10 +170,10 @@ async fn call<Answer: prost::Message + Default + 'static>(
     client: &Client,
     method: &str,
     request: &(impl prost::Message + Clone + 'static),
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Answer> {
     client
-        .call(EVENT_SERVICE, method, request, patience)
+        .call(EVENT_SERVICE, method, request, timeout)
         .await
         .map_err(|status| anyhow!("{}", status.message()))
 }

@@ -7,11 +7,9 @@ use clap::{Args, Subcommand};
 use everlog_engine::cluster::{ApiKey, Request};
 
 use super::{cluster::request, operator::AnyNode, server::runtime};
-use crate::{
-    api::auth::api_key,
-    base::clock::Clock,
-    shells::messages::{NodeMessage, NodeReply},
-};
+use crate::runtime::rpc::{NodeMessage, NodeReply};
+use everlog_api::auth::api_key;
+use everlog_common::clock::Clock;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {

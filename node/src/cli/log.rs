@@ -16,7 +16,7 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-use crate::base::config::{self, LogFormat};
+use everlog_common::config::{self, LogFormat};
 
 /// A line that returns after so long a pause reports a new event.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     let filter =
         EnvFilter::try_new(level).map_err(|error| anyhow::anyhow!("log.level `{level}`: {error}"))?;
     // openraft reports one failure for each group, each write in flight and each of its layers. The node itself reports
-    // why a group has stopped. A connection that is refused is no news, and of one that broke the protocol the port
+    // why a group has stopped. A connection that is rejected is no news, and of one that broke the protocol the port
     // tells, with the caller's address.
     let quiet = ["openraft=off", "h2=error", "hyper=warn", "tower=warn", "sled=warn"];
     quiet

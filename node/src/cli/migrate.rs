@@ -18,19 +18,17 @@ use prost::Message as _;
 use tonic::transport::Channel;
 
 use super::{
-    client::{Backoff, PATIENCE, Server},
+    client::{Backoff, Server, TIMEOUT},
     cluster::connect,
     complain, cursor_file,
     operator::{AnyNode, explain},
     runtime,
 };
 use crate::{
-    api::{http::json_line, status::of_reject},
-    shells::{
-        import::ImportedRun,
-        messages::{NodeMessage, NodeReply},
-    },
+    admin::import::ImportedRun,
+    runtime::rpc::{NodeMessage, NodeReply},
 };
+use everlog_api::{http::json_line, status::of_reject};
 use source::{DESCRIPTION_EXTENSION, Listed, Run, Selection, Source};
 
 /// Workflow ids that are moved at a time.
@@ -40,7 +38,7 @@ const DEPTH_MAX: usize = 100;
 
 #[derive(Debug, Args)]
 pub(super) struct Import {
-    /// Files that `everlog export` or `temporal workflow show --output json` wrote, or folders with such files.
+    /// Files that `everlog export` or `temporal workflow show --output json` wrote, or directories with such files.
     #[arg(value_name = "HISTORY", conflicts_with_all = ["workflow_id", "query"])]
     files: Vec<PathBuf>,
     #[command(flatten, next_help_heading = "The source, if no files are given")]
@@ -57,7 +55,7 @@ pub(super) struct Import {
 #[derive(Debug, Args)]
 pub(super) struct Export {
     /// It gets two files for each run: its history and its description.
-    folder: PathBuf,
+    dir: PathBuf,
     #[command(flatten)]
     source: Server,
     #[command(flatten)]
@@ -89,15 +87,15 @@ pub(super) fn import(options: Import) -> Result<()> {
 }
 
 pub(super) fn export(options: Export) -> Result<()> {
-    let folder: &Path = &options.folder;
-    std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
+    let dir: &Path = &options.dir;
+    std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     runtime()?.block_on(async {
         let source = Source::Server(options.source.client()?, options.selection);
         let names = RefCell::new(FileNames::default());
         for_each_run(&source, async |run: Run| {
             let name = names.borrow_mut().next(&run.execution.run_id)?;
             let write = |extension: &str, json: String| {
-                cursor_file::replace(&folder.join(format!("{name}.{extension}")), json.as_bytes())
+                cursor_file::replace(&dir.join(format!("{name}.{extension}")), json.as_bytes())
             };
             write(DESCRIPTION_EXTENSION, json_line(&run.description, false)?)?;
             write("json", json_line(&run.history, false)?)?;
@@ -178,7 +176,7 @@ async fn send(mut node: AdminClient<Channel>, run: ImportedRun) -> Result<&'stat
                 _ => bail!("the node is of another release"),
             },
         };
-        ensure!(began.elapsed() < PATIENCE, "{why}");
+        ensure!(began.elapsed() < TIMEOUT, "{why}");
         backoff.wait(&why).await;
     }
 }

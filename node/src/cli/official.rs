@@ -34,7 +34,7 @@ struct StartDev {
     search_attribute: Vec<String>,
     #[arg(long, value_name = "KEY=VALUE")]
     dynamic_config_value: Vec<String>,
-    /// Where the data is kept; here a folder.
+    /// Where the data is kept; here a directory.
     #[arg(short = 'f', long)]
     db_filename: Option<String>,
     #[arg(long, default_value = "text")]

@@ -4,10 +4,8 @@ use std::{path::PathBuf, sync::OnceLock};
 
 use clap::Args;
 
-use crate::{
-    base::{config, tls::Tls},
-    consensus::peer,
-};
+use everlog_common::{config, tls::Tls};
+use everlog_raft::transport;
 
 /// What the operator can do about a connection that a node has closed. A port that demands TLS gives no reason.
 static TLS_ADVICE: OnceLock<&str> = OnceLock::new();
@@ -44,10 +42,10 @@ impl AnyNode {
                     authority,
                     names: Vec::new(),
                 };
-                peer::dial_with(Tls::new(Some(&config), "h2")?);
+                transport::dial_with(Tls::new(Some(&config), "h2")?);
                 "The node may not accept the certificate in --tls-cert. It must be valid, come from the nodes' \
                  authority and have a name that the peer port demands, as one of `everlog cert operator` does. \
-                 The node logs why it refuses a connection, unless it has just logged another"
+                 The node logs why it rejects a connection, unless it has just logged another"
             }
             _ => anyhow::bail!("--tls-cert, --tls-key and --tls-ca go together"),
         };

@@ -9,11 +9,8 @@ use tokio::{
 use toml::Value;
 
 use super::log;
-use crate::{
-    base::{config::Config, tls},
-    host::{self, Application as _},
-    shells::everlog::Everlog,
-};
+use crate::server::{self, Application as _, application::Everlog};
+use everlog_common::{config::Config, tls};
 
 /// The signals that request a reload.
 pub(super) struct Hangups(Signal);
@@ -52,7 +49,7 @@ impl Hangups {
 /// Applies what can change while the node runs, if all is valid. Returns the other keys that have changed.
 fn apply(running: &Config, new: &Config) -> anyhow::Result<BTreeSet<String>> {
     Everlog::default().check(new)?;
-    host::load_tls(running)?;
+    server::load_tls(running)?;
     let mut keys = BTreeSet::new();
     changed("", Some(&Value::try_from(running)?), Some(&Value::try_from(new)?), &mut keys);
     keys.remove("log.level");

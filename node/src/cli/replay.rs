@@ -18,12 +18,12 @@ use everlog_proto::api::history::v1::History;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{net::TcpListener, process::Command};
 
-use crate::api::http::message_of_json;
+use everlog_api::http::message_of_json;
 use server::{ReplayServer, Verdict};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Files that `temporal workflow show --output json` printed, or folders with such files, which end in `.json`.
+    /// Files that `temporal workflow show --output json` printed, or directories with such files, which end in `.json`.
     #[arg(required = true, value_name = "HISTORY")]
     histories: Vec<PathBuf>,
     /// The port on 127.0.0.1 to which the worker connects; 0 takes a free one.
@@ -59,7 +59,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     })
 }
 
-/// A folder without histories is an error: such a check would prove nothing.
+/// A directory without histories is an error: such a check would prove nothing.
 pub(super) fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     if !fs::metadata(path)?.is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -72,11 +72,11 @@ pub(super) fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 async fn check_all(server: &ReplayServer, files: &[PathBuf], options: &Options) -> anyhow::Result<()> {
-    let patience = Duration::from_secs(options.timeout.into());
+    let timeout = Duration::from_secs(options.timeout.into());
     let mut failed = 0;
     for file in files {
         let verdict: Verdict = match read(file) {
-            Ok(history) => server.replay(history, options.task_queue.as_deref(), patience).await,
+            Ok(history) => server.replay(history, options.task_queue.as_deref(), timeout).await,
             Err(error) => Err(format!("{error:#}")),
         };
         match &verdict {

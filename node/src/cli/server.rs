@@ -11,10 +11,11 @@ use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Layers, join, reload::Hangups, start_log};
-use crate::base::config::Config;
-use crate::host;
-use crate::shells::everlog::Everlog;
-use crate::{base::tls::Tls, consensus::peer};
+use crate::server;
+use crate::server::application::Everlog;
+use everlog_common::config::Config;
+use everlog_common::tls::Tls;
+use everlog_raft::transport;
 
 /// Keeps a node whose disk can neither be read nor written from restarting in a tight loop.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
@@ -33,7 +34,7 @@ pub(crate) struct Options {
 pub(crate) struct NodeOptions {
     #[command(flatten)]
     layers: Layers,
-    /// With an empty folder, join the cluster that has a node at this peer address; later, look there for members
+    /// With an empty directory, join the cluster that has a node at this peer address; later, look there for members
     /// that have moved. May be repeated.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     join: Vec<String>,
@@ -79,7 +80,7 @@ impl NodeOptions {
         flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join.clone()).to_string()));
         let config = self.layers.load(&flags)?;
         // Before the node runs, it may ask others.
-        peer::dial_with(Tls::mutual(config.peer.tls.as_ref())?);
+        transport::dial_with(Tls::mutual(config.peer.tls.as_ref())?);
         Ok(config)
     }
 }
@@ -115,7 +116,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     // What still waits for a disk that hangs is not waited for.
     runtime.shutdown_background();
     match ended {
-        Err(error) if error.is::<host::NeedsRepair>() => Err(restart(error)),
+        Err(error) if error.is::<server::NeedsRepair>() => Err(restart(error)),
         ended => ended,
     }
 }
@@ -138,7 +139,7 @@ pub(crate) async fn run_node(
     application: Everlog,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    let up = |node: &host::Node, addresses: &host::Addresses| {
+    let up = |node: &server::Node, addresses: &server::Addresses| {
         tracing::info!(
             node = node.identity.node_id,
             cluster = node.identity.cluster_id(),
@@ -153,7 +154,7 @@ pub(crate) async fn run_node(
         // Not only when the node is ready: that takes other nodes, which may be started after this one.
         tell_systemd(NotifyState::Ready);
     };
-    host::run(config, Arc::new(application), up, stop).await?;
+    server::run(config, Arc::new(application), up, stop).await?;
     tracing::info!("node stopped");
     Ok(())
 }

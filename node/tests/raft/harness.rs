@@ -1,5 +1,5 @@
 //! Three nodes in this process, each with threads of its own, so that one can be killed: dropping its
-//! threads stops it in the middle of whatever it does, and its folder stays as it was.
+//! threads stops it in the middle of whatever it does, and its directory stays as it was.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -8,15 +8,15 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use everlog_node::base::config::{Config, Member};
-use everlog_node::consensus::raft::{Applied, Group, Leadership, ProposeError};
-use everlog_node::host::bare::{Bare, Counting};
-use everlog_node::host::{self, Node};
+use everlog_common::config::{Config, Member};
+use everlog_node::server::bare::{Bare, Counting};
+use everlog_node::server::{self, Node};
+use everlog_raft::groups::{Applied, Group, Leadership, ProposeError};
 use everlog_raft_store::Payload;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Cluster {
     pub(crate) configs: Vec<Config>,
@@ -36,7 +36,7 @@ pub(crate) struct Running {
 impl Cluster {
     /// Starts a cluster and waits until every shard has a leader everywhere.
     pub(crate) fn start(nodes: u64, change: impl Fn(&mut Config)) -> Self {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let configs = configs(nodes, data.path(), change);
         let mut cluster = Self { nodes: configs.iter().map(|_| None).collect(), configs, _data: data };
         for id in 1..=nodes {
@@ -55,7 +55,7 @@ impl Cluster {
     /// do; the tests with processes do that.
     pub(crate) fn kill(&mut self, id: u64) {
         let Running { node, runtime, .. } = self.nodes[id as usize - 1].take().expect("runs");
-        runtime.shutdown_timeout(PATIENCE);
+        runtime.shutdown_timeout(TIMEOUT);
         node.store.close().expect("closes");
     }
 
@@ -63,16 +63,16 @@ impl Cluster {
     pub(crate) fn stop(&mut self, id: u64) -> anyhow::Result<()> {
         let mut running = self.nodes[id as usize - 1].take().expect("runs");
         running.stop.take().expect("not stopped before").send(()).expect("it listens");
-        let ended = running.ended.recv_timeout(PATIENCE).expect("it ends");
-        running.runtime.shutdown_timeout(PATIENCE);
+        let ended = running.ended.recv_timeout(TIMEOUT).expect("it ends");
+        running.runtime.shutdown_timeout(TIMEOUT);
         ended
     }
 
     /// Waits until a node stops by itself.
     pub(crate) fn ended(&mut self, id: u64) -> anyhow::Result<()> {
         let running = self.nodes[id as usize - 1].take().expect("runs");
-        let ended = running.ended.recv_timeout(PATIENCE).expect("it ends");
-        running.runtime.shutdown_timeout(PATIENCE);
+        let ended = running.ended.recv_timeout(TIMEOUT).expect("it ends");
+        running.runtime.shutdown_timeout(TIMEOUT);
         ended
     }
 
@@ -140,9 +140,7 @@ impl Cluster {
         future: impl Future<Output = T> + Send + 'static,
     ) -> T {
         let running = self.running(id);
-        running
-            .runtime
-            .block_on(async { tokio::time::timeout(PATIENCE, future).await.expect("ends in time") })
+        running.runtime.block_on(async { tokio::time::timeout(TIMEOUT, future).await.expect("ends in time") })
     }
 }
 
@@ -164,7 +162,7 @@ impl Running {
                     std::future::pending().await
                 }
             };
-            let outcome = host::run(
+            let outcome = server::run(
                 config,
                 Arc::new(application),
                 move |node, _| {
@@ -175,11 +173,11 @@ impl Running {
             .await;
             let _ = end.send(outcome);
         });
-        let node = match is_up.recv_timeout(PATIENCE) {
+        let node = match is_up.recv_timeout(TIMEOUT) {
             Ok(node) => node,
             Err(_) => {
-                let outcome = ended.recv_timeout(PATIENCE).expect("it is up or it ended");
-                runtime.shutdown_timeout(PATIENCE);
+                let outcome = ended.recv_timeout(TIMEOUT).expect("it is up or it ended");
+                runtime.shutdown_timeout(TIMEOUT);
                 anyhow::bail!(outcome.expect_err("it did not come up"));
             }
         };
@@ -192,7 +190,7 @@ pub(crate) fn payload(text: &str) -> Payload {
 }
 
 pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "in vain: {what}");
         std::thread::sleep(Duration::from_millis(10));

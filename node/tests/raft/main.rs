@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use everlog_node::base::bounds::ENTRY_BYTES_MAX;
-use everlog_node::base::config::Config;
-use everlog_node::consensus::peer::{Lane, NOT_APPLIED};
-use everlog_node::consensus::raft::{ProposeError, ReadError};
-use everlog_node::host::bare::{Bare, count_key, number};
-use everlog_node::host::{self, Application, Node, Services};
+use everlog_common::config::Config;
+use everlog_common::limits::ENTRY_BYTES_MAX;
+use everlog_common::status::NOT_APPLIED;
+use everlog_node::server::bare::{Bare, count_key, number};
+use everlog_node::server::{self, Application, Node, Services};
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
+use everlog_raft::groups::{ProposeError, ReadError};
+use everlog_raft::transport::Lane;
 use everlog_raft_store::{Machine, Payload};
-use harness::{Cluster, PATIENCE, payload, wait_until};
+use harness::{Cluster, TIMEOUT, payload, wait_until};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::metadata::MetadataMap;
 
@@ -101,7 +102,7 @@ fn a_follower_that_takes_its_leader_for_dead_holds_to_it_again() {
     });
     let peers = &cluster.running(other).node.peers;
     wait_until("the two hear each other", || peers.up_for(mistaken, Duration::ZERO));
-    let asked = peers.link(mistaken).expect("known").request(Lane::Control, 0, pre_vote, PATIENCE);
+    let asked = peers.link(mistaken).expect("known").request(Lane::Control, 0, pre_vote, TIMEOUT);
     let answer = cluster.on(other, asked).expect("it answers");
     assert!(matches!(answer, Body::VoteReply(proto::VoteReply { granted: false, .. })), "{answer:?}");
 }
@@ -123,12 +124,12 @@ fn proposals_are_fenced_by_their_term() {
     let (leader, term) = cluster.leader(0);
     let applied_before = cluster.group(leader, 0).status().last_log_index;
     for wrong in [0, term - 1, term + 1] {
-        let refused = cluster.propose(leader, 0, wrong, "no").expect_err("another term");
-        assert!(matches!(refused, ProposeError::NotLeader { .. }), "term {wrong}: {refused}");
+        let rejected = cluster.propose(leader, 0, wrong, "no").expect_err("another term");
+        assert!(matches!(rejected, ProposeError::NotLeader { .. }), "term {wrong}: {rejected}");
     }
     let follower = cluster.ids().into_iter().find(|id| *id != leader).expect("there are three");
-    let refused = cluster.propose(follower, 0, term, "no").expect_err("a follower");
-    assert_eq!(refused, ProposeError::NotLeader { leader: Some(leader) });
+    let rejected = cluster.propose(follower, 0, term, "no").expect_err("a follower");
+    assert_eq!(rejected, ProposeError::NotLeader { leader: Some(leader) });
     assert_eq!(cluster.group(leader, 0).status().last_log_index, applied_before, "nothing was appended");
 }
 
@@ -156,7 +157,7 @@ fn proposals_keep_their_order() {
 
 /// What the bounds of all layers promise together: whatever can be proposed arrives.
 #[test]
-fn the_largest_entry_reaches_all_and_a_larger_one_is_refused() {
+fn the_largest_entry_reaches_all_and_a_larger_one_is_rejected() {
     let cluster = Cluster::start(3, |_| {});
     let (leader, term) = cluster.leader(1);
     let propose = |bytes| {
@@ -195,18 +196,18 @@ fn leadership_is_not_given_to_who_cannot_take_it() {
     let transfer = |cluster: &Cluster, to: u64| {
         let address = cluster.configs[leader as usize - 1].peer.listen.to_string();
         cluster.on(leader, async move {
-            let mut client = everlog_node::consensus::peer::admin_client(&address).await?;
+            let mut client = everlog_raft::transport::admin_client(&address).await?;
             client.transfer_leader(proto::TransferLeaderRequest { group: 1, to }).await
         })
     };
-    let refused = transfer(&cluster, 9).expect_err("there is no such node");
-    assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused}");
+    let rejected = transfer(&cluster, 9).expect_err("there is no such node");
+    assert_eq!(rejected.code(), tonic::Code::InvalidArgument, "{rejected}");
     assert_eq!(transfer(&cluster, leader).expect("nothing to do").into_inner().leader, leader);
 
     let dead = cluster.ids().into_iter().find(|id| *id != leader).expect("there are three");
     cluster.kill(dead);
-    let refused = transfer(&cluster, dead).expect_err("it is dead");
-    assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "{refused}");
+    let rejected = transfer(&cluster, dead).expect_err("it is dead");
+    assert_eq!(rejected.code(), tonic::Code::FailedPrecondition, "{rejected}");
     assert_eq!(cluster.leader(1), (leader, term), "and nobody was elected for it");
 
     let other = cluster.ids().into_iter().find(|id| *id != leader).expect("two are left");
@@ -225,8 +226,8 @@ fn reads_are_confirmed_by_a_quorum() {
 
     let follower = cluster.ids().into_iter().find(|id| *id != leader).expect("there are three");
     let reader = cluster.group(follower, 0);
-    let refused = cluster.on(follower, async move { reader.read_index().await }).expect_err("a follower");
-    assert_eq!(refused, ReadError::NotLeader { leader: Some(leader) });
+    let rejected = cluster.on(follower, async move { reader.read_index().await }).expect_err("a follower");
+    assert_eq!(rejected, ReadError::NotLeader { leader: Some(leader) });
 
     // Alone, the leader still believes that it leads, and must not answer.
     for id in cluster.ids() {
@@ -235,15 +236,15 @@ fn reads_are_confirmed_by_a_quorum() {
         }
     }
     let started = Instant::now();
-    let refused = cluster.on(leader, async move { group.read_index().await }).expect_err("nobody confirms");
-    assert_eq!(refused, ReadError::NoQuorum);
+    let rejected = cluster.on(leader, async move { group.read_index().await }).expect_err("nobody confirms");
+    assert_eq!(rejected, ReadError::NoQuorum);
     assert!(started.elapsed() < Duration::from_secs(3), "it took {:?}", started.elapsed());
     // Nor does it take writes once its lease is over.
-    wait_until("writes are refused", || {
+    wait_until("writes are rejected", || {
         let proposal = cluster.group(leader, 0).propose(term, payload("lost"));
-        let refused = cluster
+        let rejected = cluster
             .on(leader, async move { tokio::time::timeout(Duration::from_millis(100), proposal).await });
-        matches!(refused, Ok(Err(ProposeError::NotProposed(_))))
+        matches!(rejected, Ok(Err(ProposeError::NotProposed(_))))
     });
 }
 
@@ -320,7 +321,7 @@ fn few_large_entries_leave_the_log_too() {
     // Shards that wrote a little, long ago, keep nothing either.
     let log = cluster.configs[0].data_dir.join("log");
     let bytes = || {
-        let files = std::fs::read_dir(&log).expect("a folder").flatten();
+        let files = std::fs::read_dir(&log).expect("a directory").flatten();
         files.filter_map(|file| Some(file.metadata().ok()?.len())).sum::<u64>()
     };
     wait_until("the log is within its bounds", || bytes() <= LOG_BYTES_MAX);
@@ -328,14 +329,14 @@ fn few_large_entries_leave_the_log_too() {
 }
 
 #[test]
-fn calls_for_another_cluster_or_node_are_refused() {
+fn calls_for_another_cluster_or_node_are_rejected() {
     let cluster = Cluster::start(1, |_| {});
     let address = cluster.configs[0].peer.listen.to_string();
     let ours = cluster.running(1).node.identity.cluster_id().expect("formed").to_owned();
     let call = |cluster_id: &str, target: &str| {
         let (address, cluster_id, target) = (address.clone(), cluster_id.to_owned(), target.to_owned());
         cluster.on(1, async move {
-            let channel = everlog_node::consensus::peer::endpoint(&address)
+            let channel = everlog_raft::transport::endpoint(&address)
                 .expect("an address")
                 .connect()
                 .await
@@ -351,12 +352,12 @@ fn calls_for_another_cluster_or_node_are_refused() {
     };
     let answer = call(&ours, "1").expect("the right one").into_inner();
     assert_eq!(answer.payload, Bytes::from("hello"));
-    let refused = call("another", "1").expect_err("another cluster");
-    assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
-    assert!(refused.message().contains(&ours), "{}", refused.message());
-    assert!(refused.metadata().contains_key(NOT_APPLIED));
-    let refused = call(&ours, "7").expect_err("another node");
-    assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
+    let rejected = call("another", "1").expect_err("another cluster");
+    assert_eq!(rejected.code(), tonic::Code::FailedPrecondition);
+    assert!(rejected.message().contains(&ours), "{}", rejected.message());
+    assert!(rejected.metadata().contains_key(NOT_APPLIED));
+    let rejected = call(&ours, "7").expect_err("another node");
+    assert_eq!(rejected.code(), tonic::Code::FailedPrecondition);
 }
 
 #[test]
@@ -369,14 +370,14 @@ fn public_calls_are_forwarded_as_they_are() {
         let peers = cluster.running(1).node.peers.clone();
         let request = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
         cluster
-            .on(1, async move { peers.forward(2, path, request.into(), MetadataMap::new(), PATIENCE).await })
+            .on(1, async move { peers.forward(2, path, request.into(), MetadataMap::new(), TIMEOUT).await })
     };
     let answer = forward(CHECK, "").expect("answered").into_inner();
     assert_eq!(HealthCheckResponse::decode(answer).expect("an answer").status, 1);
-    let refused = forward(CHECK, "unknown").expect_err("no such service");
-    assert_eq!(refused.code(), tonic::Code::NotFound, "the other node's own status comes back");
-    let refused = forward("/nobody.Knows/This", "").expect_err("no such method");
-    assert_eq!(refused.code(), tonic::Code::Unimplemented);
+    let rejected = forward(CHECK, "unknown").expect_err("no such service");
+    assert_eq!(rejected.code(), tonic::Code::NotFound, "the other node's own status comes back");
+    let rejected = forward("/nobody.Knows/This", "").expect_err("no such method");
+    assert_eq!(rejected.code(), tonic::Code::Unimplemented);
 }
 
 #[test]
@@ -392,13 +393,13 @@ fn internal_requests_reach_their_node() {
     cluster.kill(3);
     // The first call may find the old connection before it is known to be broken.
     wait_until("a call to a dead node is known to have reached nobody", || {
-        let refused = internal(&cluster, 3).expect_err("it is gone");
-        assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
-        refused.metadata().contains_key(NOT_APPLIED)
+        let rejected = internal(&cluster, 3).expect_err("it is gone");
+        assert_eq!(rejected.code(), tonic::Code::Unavailable, "{rejected}");
+        rejected.metadata().contains_key(NOT_APPLIED)
     });
-    let refused = internal(&cluster, 9).expect_err("there is no such node");
-    assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
-    assert!(refused.metadata().contains_key(NOT_APPLIED));
+    let rejected = internal(&cluster, 9).expect_err("there is no such node");
+    assert_eq!(rejected.code(), tonic::Code::Unavailable, "{rejected}");
+    assert!(rejected.metadata().contains_key(NOT_APPLIED));
 }
 
 /// Node 1 is told a wrong address of node 3, as if the network between the two were broken.
@@ -415,7 +416,7 @@ fn a_third_node_passes_calls_on() {
     wait_until("node 2 passes the call on", || internal(&cluster).is_ok_and(|answer| answer == "hello"));
     cluster.kill(2);
     wait_until("nobody is left to pass it on", || {
-        internal(&cluster).is_err_and(|refused| refused.metadata().contains_key(NOT_APPLIED))
+        internal(&cluster).is_err_and(|rejected| rejected.metadata().contains_key(NOT_APPLIED))
     });
 }
 
@@ -434,22 +435,22 @@ impl Application for Mortal {
 
 #[test]
 fn a_node_does_not_outlive_its_guest() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let mut config = Config { data_dir: data.path().to_owned(), bootstrap_expect: 1, ..Config::default() };
     for listen in [&mut config.api.listen, &mut config.peer.listen, &mut config.metrics.listen] {
         listen.set_port(0);
     }
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     let ran = runtime.block_on(async {
-        let node = host::run(config, Arc::new(Mortal(Bare::default())), |_, _| {}, std::future::pending());
-        tokio::time::timeout(PATIENCE, node).await.expect("it ends")
+        let node = server::run(config, Arc::new(Mortal(Bare::default())), |_, _| {}, std::future::pending());
+        tokio::time::timeout(TIMEOUT, node).await.expect("it ends")
     });
     let why = ran.expect_err("it must not go on").to_string();
     assert!(why.contains("the heart has died"), "{why}");
 }
 
 #[test]
-fn a_folder_is_used_once() {
+fn a_dir_is_used_once() {
     let mut cluster = Cluster::start(1, |_| {});
     let mut second = cluster.configs[0].clone();
     for listen in [&mut second.api.listen, &mut second.peer.listen, &mut second.metrics.listen] {
@@ -457,7 +458,7 @@ fn a_folder_is_used_once() {
     }
     cluster.configs.push(second);
     cluster.nodes.push(None);
-    let why = cluster.start_node(2).expect_err("the folder is in use").to_string();
+    let why = cluster.start_node(2).expect_err("the directory is in use").to_string();
     assert!(why.contains("in use by another process"), "{why}");
     wait_until("the first goes on", || cluster.running(1).node.health.ready().0);
 }

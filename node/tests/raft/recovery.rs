@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use everlog_node::base::config::Config;
+use everlog_common::config::Config;
 
 use crate::harness::{Cluster, wait_until};
 
@@ -13,7 +13,7 @@ const ELECTIONS: Duration = Duration::from_secs(2);
 const GROUP: u64 = 1;
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a folder");
+    fs::create_dir_all(to).expect("a directory");
     for entry in fs::read_dir(from).expect("readable") {
         let (entry, to) = (entry.expect("an entry"), to);
         let to = to.join(entry.file_name());
@@ -25,16 +25,16 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Puts the folder of a node that does not run aside, or back from there: as a copy, as backups do.
+/// Puts the directory of a node that does not run aside, or back from there: as a copy, as backups do.
 fn back_up(cluster: &Cluster, id: u64) {
-    let folder = &cluster.configs[id as usize - 1].data_dir;
-    copy(folder, &folder.with_extension("copy"));
+    let dir = &cluster.configs[id as usize - 1].data_dir;
+    copy(dir, &dir.with_extension("copy"));
 }
 
 fn restore(cluster: &Cluster, id: u64) {
-    let folder = &cluster.configs[id as usize - 1].data_dir;
-    fs::remove_dir_all(folder).expect("removed");
-    copy(&folder.with_extension("copy"), folder);
+    let dir = &cluster.configs[id as usize - 1].data_dir;
+    fs::remove_dir_all(dir).expect("removed");
+    copy(&dir.with_extension("copy"), dir);
 }
 
 /// Why a node says that it is not ready.
@@ -52,7 +52,7 @@ fn level(cluster: &Cluster) -> u64 {
     wait_until("all have the same rows", || ids.iter().all(|id| hash(*id) == hash(ids[0])));
     let count = |id: u64| {
         let rows = cluster.running(id).node.store.tables();
-        everlog_node::host::bare::number(rows.get(&everlog_node::host::bare::count_key(GROUP)))
+        everlog_node::server::bare::number(rows.get(&everlog_node::server::bare::count_key(GROUP)))
     };
     let entries = count(ids[0]);
     assert!(ids.iter().all(|id| count(*id) == entries));
@@ -64,7 +64,7 @@ fn is_level(cluster: &Cluster, entries: u64) {
 }
 
 #[test]
-fn a_member_that_lost_its_folder_is_filled_again() {
+fn a_member_that_lost_its_dir_is_filled_again() {
     let mut cluster = Cluster::start(3, |_| {});
     for at in 0..20 {
         cluster.propose_anywhere(GROUP, &at.to_string());
@@ -88,7 +88,7 @@ fn a_member_that_lost_its_folder_is_filled_again() {
 
 /// Nodes 1 and 3 acknowledge, 3 forgets it, and 1 is away: the others are a majority that knows nothing of it.
 #[test]
-fn an_older_folder_has_no_vote_before_all_were_heard() {
+fn an_older_dir_has_no_vote_before_all_were_heard() {
     let mut cluster = Cluster::start(3, |_| {});
     cluster.propose_anywhere(GROUP, "seen by all");
     cluster.kill(3);
@@ -129,7 +129,7 @@ fn a_member_that_writes_other_rows_is_found_out_and_filled_again() {
 }
 
 #[test]
-fn copies_of_all_folders_are_a_cluster() {
+fn copies_of_all_dirs_are_a_cluster() {
     let mut cluster = Cluster::start(3, |_| {});
     for at in 0..20 {
         cluster.propose_anywhere(GROUP, &at.to_string());
@@ -148,7 +148,7 @@ fn copies_of_all_folders_are_a_cluster() {
 }
 
 #[test]
-fn a_single_node_refuses_damage_and_says_what_can_be_done() {
+fn a_single_node_rejects_damage_and_says_what_can_be_done() {
     let mut cluster = Cluster::start(1, |_| {});
     for text in ["first", "last"] {
         cluster.propose_anywhere(GROUP, text);
@@ -167,7 +167,7 @@ fn a_single_node_refuses_damage_and_says_what_can_be_done() {
     cluster.wait_ready();
 }
 
-/// A copy of node 1, number 4 here, is refused while node 1 runs. It may take its place, and then node 1 is refused.
+/// A copy of node 1, number 4 here, is rejected while node 1 runs. It may take its place, and then node 1 is rejected.
 #[test]
 fn one_process_at_a_time_has_a_number() {
     let mut cluster = Cluster::start(3, |_| {});

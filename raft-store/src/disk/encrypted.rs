@@ -89,13 +89,13 @@ mod tests {
 
     #[test]
     fn it_behaves_as_a_plain_file() {
-        let (folder, mut chance) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(1));
-        let disk = OsDisk::open(folder.path()).unwrap();
+        let (dir, mut rng) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(1));
+        let disk = OsDisk::open(dir.path()).unwrap();
         let plain = disk.open("plain").unwrap();
         let encrypted = EncryptedFile { file: disk.open("encrypted").unwrap(), key: Key([1; 32]) };
         // At the edges of pages, and beside them.
         let mut near_edge =
-            || (chance.random_range(0..8) * PAGE_BYTES / 2 + chance.random_range(0..3)).saturating_sub(1);
+            || (rng.random_range(0..8) * PAGE_BYTES / 2 + rng.random_range(0..3)).saturating_sub(1);
         for step in 0..2_000 {
             let (at, count, from) =
                 (near_edge().min(plain.bytes().unwrap()), near_edge() as usize, near_edge());
@@ -111,15 +111,15 @@ mod tests {
 
     #[test]
     fn encrypted_pages_of_old_are_read() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = OsDisk::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let disk = OsDisk::open(dir.path()).unwrap();
         let open = |name: &str| EncryptedFile { file: disk.open(name).unwrap(), key: Key([1; 32]) };
         // A whole page and a short one.
         let content: Vec<u8> = (0..5_000u32).map(|at| (at % 251) as u8).collect();
         open("new").write_at(0, &content).unwrap();
-        let written = std::fs::read(folder.path().join("new")).unwrap();
+        let written = std::fs::read(dir.path().join("new")).unwrap();
         let golden = crate::tests::golden::read("encrypted-pages-1.bin", &written);
-        std::fs::write(folder.path().join("old"), golden).unwrap();
+        std::fs::write(dir.path().join("old"), golden).unwrap();
         let mut found = vec![0; content.len()];
         assert_eq!(open("old").read_at(0, &mut found).unwrap(), content.len());
         assert!(found == content);

@@ -2,7 +2,7 @@
 //!
 //! It keeps what a careful reading of the file system's promises guarantees, and after a power cut nothing
 //! more: of the writes since a file's last sync any may have happened, also in part, 512 bytes at a time, in
-//! any order; of the changes to a folder since its last sync any may have happened. Which, is drawn from the
+//! any order; of the changes to a directory since its last sync any may have happened. Which, is drawn from the
 //! seed. After a failed sync, what was to be synced never will be, whatever later syncs say: that is what
 //! Linux does.
 
@@ -31,7 +31,7 @@ struct FileSystem {
     random: StdRng,
     files: BTreeMap<u64, File>,
     next_file: u64,
-    /// What the folders say now, and what they say for certain after a power cut.
+    /// What the directories say now, and what they say for certain after a power cut.
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
     name_changes: Vec<NameChange>,
@@ -144,7 +144,7 @@ impl SimDisk {
     }
 
     /// A chance from the disk's seed.
-    pub fn chance(&self, of: u32, out_of: u32) -> bool {
+    pub fn rng(&self, of: u32, out_of: u32) -> bool {
         self.lock_state().random.random_ratio(of, out_of)
     }
 
@@ -337,11 +337,11 @@ impl NameChange {
         }
     }
 
-    fn is_in(&self, folder: &str) -> bool {
+    fn is_in(&self, dir: &str) -> bool {
         let (NameChange::Link { name, .. }
         | NameChange::Unlink { name }
         | NameChange::Rename { to: name, .. }) = self;
-        in_folder(name, folder).is_some()
+        in_dir(name, dir).is_some()
     }
 }
 
@@ -350,11 +350,11 @@ fn input_output_error() -> io::Error {
     io::Error::from_raw_os_error(EIO)
 }
 
-/// The file's name, if it is in this folder.
-fn in_folder<'a>(path: &'a str, folder: &str) -> Option<&'a str> {
+/// The file's name, if it is in this directory.
+fn in_dir<'a>(path: &'a str, dir: &str) -> Option<&'a str> {
     match path.rsplit_once('/') {
-        Some((of, name)) => (of == folder).then_some(name),
-        None => folder.is_empty().then_some(path),
+        Some((of, name)) => (of == dir).then_some(name),
+        None => dir.is_empty().then_some(path),
     }
 }
 
@@ -368,7 +368,7 @@ impl Disk for SimDisk {
         "a simulated disk".to_owned()
     }
 
-    fn create_folder(&self, _folder: &str) -> io::Result<()> {
+    fn create_dir(&self, _dir: &str) -> io::Result<()> {
         self.tick()
     }
 
@@ -391,10 +391,10 @@ impl Disk for SimDisk {
         Ok(Arc::new(SimFile { disk: self.clone(), number }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let mut state = self.lock_state();
         state.tick()?;
-        Ok(state.names.keys().filter_map(|path| in_folder(path, folder)).map(str::to_owned).collect())
+        Ok(state.names.keys().filter_map(|path| in_dir(path, dir)).map(str::to_owned).collect())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -422,11 +422,11 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let mut state = self.lock_state();
         let state = &mut *state;
         state.tick()?;
-        for change in state.name_changes.extract_if(.., |change| change.is_in(folder)) {
+        for change in state.name_changes.extract_if(.., |change| change.is_in(dir)) {
             change.make(&mut state.durable_names);
         }
         Ok(())

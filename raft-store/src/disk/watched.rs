@@ -27,7 +27,7 @@ use crate::{
 /// An operation that has not returned yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// Such as `a sync in the folder log`.
+    /// Such as `a sync in the dir log`.
     pub what: String,
     pub duration: Duration,
 }
@@ -41,7 +41,7 @@ pub struct Waits {
 #[derive(Debug, Default)]
 struct Operations {
     begun: u64,
-    /// In the order in which they began: which, in which folder, since when.
+    /// In the order in which they began: which, in which directory, since when.
     under_way: BTreeMap<u64, (Kind, Arc<str>, Instant)>,
 }
 
@@ -63,20 +63,20 @@ impl Waits {
     /// The operation that has been under way for longest.
     pub fn longest(&self) -> Option<Wait> {
         let operations = self.lock();
-        let (kind, folder, since) = operations.under_way.first_key_value()?.1;
-        Some(Wait { what: format!("{kind} in the folder {folder}"), duration: since.elapsed() })
+        let (kind, dir, since) = operations.under_way.first_key_value()?.1;
+        Some(Wait { what: format!("{kind} in the directory {dir}"), duration: since.elapsed() })
     }
 
     fn lock(&self) -> MutexGuard<'_, Operations> {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, kind: Kind, folder: &Arc<str>) -> Noted<'_> {
+    fn note(&self, kind: Kind, dir: &Arc<str>) -> Noted<'_> {
         let since = Instant::now();
         let mut operations = self.lock();
         operations.begun += 1;
         let number = operations.begun;
-        operations.under_way.insert(number, (kind, folder.clone(), since));
+        operations.under_way.insert(number, (kind, dir.clone(), since));
         Noted { waits: self, number }
     }
 }
@@ -90,7 +90,7 @@ pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Files get other names while they are open, and stay where they are.
-fn folder(name: &str) -> Arc<str> {
+fn dir(name: &str) -> Arc<str> {
     name.split('/').next().unwrap_or_default().into()
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct WatchedDisk {
 
 impl WatchedDisk {
     fn note(&self, kind: Kind, name: &str) -> Noted<'_> {
-        self.waits.note(kind, &folder(name))
+        self.waits.note(kind, &dir(name))
     }
 }
 
@@ -115,20 +115,20 @@ impl Disk for WatchedDisk {
         self.disk.describe()
     }
 
-    fn create_folder(&self, folder: &str) -> io::Result<()> {
-        let _noted = self.note("a creation", folder);
-        self.disk.create_folder(folder)
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        let _noted = self.note("a creation", dir);
+        self.disk.create_dir(dir)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let _noted = self.note("an opening", name);
         let file = self.disk.open(name)?;
-        Ok(Arc::new(WatchedFile { file, folder: folder(name), waits: self.waits.clone() }))
+        Ok(Arc::new(WatchedFile { file, dir: dir(name), waits: self.waits.clone() }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let _noted = self.note("a listing", folder);
-        self.disk.list(folder)
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let _noted = self.note("a listing", dir);
+        self.disk.list(dir)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -141,9 +141,9 @@ impl Disk for WatchedDisk {
         self.disk.rename(from, to)
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        let _noted = self.note("a sync", folder);
-        self.disk.sync_folder(folder)
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        let _noted = self.note("a sync", dir);
+        self.disk.sync_dir(dir)
     }
 
     fn lock(&self, name: &str) -> io::Result<Lock> {
@@ -153,19 +153,19 @@ impl Disk for WatchedDisk {
 
 struct WatchedFile {
     file: Arc<dyn DiskFile>,
-    folder: Arc<str>,
+    dir: Arc<str>,
     waits: Waits,
 }
 
 /// A preallocation is left to the trait, as the writes that it consists of: it may take long and go on all the time.
 impl DiskFile for WatchedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let _noted = self.waits.note("a write", &self.folder);
+        let _noted = self.waits.note("a write", &self.dir);
         self.file.write_at(offset, bytes)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let _noted = self.waits.note("a read", &self.folder);
+        let _noted = self.waits.note("a read", &self.dir);
         // A hand-over costs more than a read from the page cache.
         if self.file.read_cached(offset, buffer) {
             return Ok(buffer.len());
@@ -182,12 +182,12 @@ impl DiskFile for WatchedFile {
     }
 
     fn set_bytes(&self, bytes: u64) -> io::Result<()> {
-        let _noted = self.waits.note("a write", &self.folder);
+        let _noted = self.waits.note("a write", &self.dir);
         self.file.set_bytes(bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let _noted = self.waits.note("a sync", &self.folder);
+        let _noted = self.waits.note("a sync", &self.dir);
         self.file.sync_data()
     }
 }
@@ -195,19 +195,19 @@ impl DiskFile for WatchedFile {
 /// A durable table whose operations are noted.
 pub(crate) struct WatchedTable {
     table: Arc<dyn OrderedTable>,
-    folder: Arc<str>,
+    dir: Arc<str>,
     waits: Waits,
 }
 
 impl WatchedTable {
     pub(crate) fn new(table: Arc<dyn OrderedTable>, waits: Waits) -> WatchedTable {
-        WatchedTable { table, folder: "tables".into(), waits }
+        WatchedTable { table, dir: "tables".into(), waits }
     }
 }
 
 impl OrderedTable for WatchedTable {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let _noted = self.waits.note("a read", &self.folder);
+        let _noted = self.waits.note("a read", &self.dir);
         blocking(|| self.table.get(key))
     }
 
@@ -218,17 +218,17 @@ impl OrderedTable for WatchedTable {
         most: usize,
         backward: bool,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        let _noted = self.waits.note("a read", &self.folder);
+        let _noted = self.waits.note("a read", &self.dir);
         blocking(|| self.table.range(from, to, most, backward))
     }
 
     fn write(&self, rows: &[Row]) -> Result<(), Error> {
-        let _noted = self.waits.note("a write", &self.folder);
+        let _noted = self.waits.note("a write", &self.dir);
         self.table.write(rows)
     }
 
     fn flush(&self) -> Result<(), Error> {
-        let _noted = self.waits.note("a sync", &self.folder);
+        let _noted = self.waits.note("a sync", &self.dir);
         self.table.flush()
     }
 }
@@ -268,8 +268,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_while_a_read_blocks() {
         let (tell, told) = mpsc::channel();
-        let file =
-            WatchedFile { file: Arc::new(Slow(told.into())), folder: "".into(), waits: Waits::default() };
+        let file = WatchedFile { file: Arc::new(Slow(told.into())), dir: "".into(), waits: Waits::default() };
         let reading = tokio::spawn(async move {
             tokio::spawn(async move { tell.send(()) });
             file.read_at(0, &mut [])

@@ -10,7 +10,7 @@ use crate::{
     Error, Options,
     damage::DamageRecord,
     disk::Disk,
-    table::{KeyRange, OrderedTable, settle::Settler, shelf::Shelf, sstable::SsTable},
+    table::{KeyRange, OrderedTable, migrate::Settler, sstable::SsTable, table_set::TableSet},
     wal::{self, segment},
 };
 
@@ -42,10 +42,10 @@ pub(super) fn salvage(
     let condemned = damage.known().filter(|known| known.file.is_empty()).map(|known| known.why);
     let (mut accepted, mut dropped) = (Vec::from_iter(condemned), Vec::new());
     let mut is_all_suspect = !accepted.is_empty();
-    let shelf = Shelf::new(disk.clone(), options.key, damage.clone())?;
+    let table_set = TableSet::new(disk.clone(), options.key, damage.clone())?;
     let settler = Settler::open(&**disk, base)?;
     let mut oldest = None;
-    for table in shelf.open_all(settler.scrubber.last().0)? {
+    for table in table_set.open_all(settler.scrubber.last().0)? {
         let bad = (0..table.blocks()).filter(|block| table.block(*block).is_err());
         let before = dropped.len();
         dropped.extend(bad.map(|block| table.block_keys(block)));
@@ -54,7 +54,7 @@ pub(super) fn salvage(
             table
         } else {
             accepted.push(format!("{}: dropped {bad} of {} blocks", table.name(), table.blocks()));
-            without_bad_blocks(&shelf, &table)?
+            without_bad_blocks(&table_set, &table)?
         };
         oldest.get_or_insert(table);
     }
@@ -67,13 +67,13 @@ pub(super) fn salvage(
     Ok(Salvaged { accepted, dropped, is_all_suspect })
 }
 
-fn without_bad_blocks(shelf: &Shelf, table: &SsTable) -> Result<Arc<SsTable>, Error> {
-    let file = shelf.new_file().map_err(Error::io("a new table"))?;
+fn without_bad_blocks(table_set: &TableSet, table: &SsTable) -> Result<Arc<SsTable>, Error> {
+    let file = table_set.new_file().map_err(Error::io("a new table"))?;
     let mut writer = file.writer();
     for row in (0..table.blocks()).filter_map(|block| table.block(block).ok()).flatten() {
         writer.put(&row.key, row.value().as_deref(), false)?;
     }
-    shelf.put(&file, writer.finish(table.about().clone())?)
+    table_set.put(&file, writer.finish(table.about().clone())?)
 }
 
 /// Cuts the log back until it opens.
@@ -86,7 +86,7 @@ fn cut_log(disk: &Arc<dyn Disk>, options: &Options) -> Result<Option<String>, Er
             Err(error) => return Err(error),
         };
         first.get_or_insert_with(|| format!("{error}; dropped the log from there on"));
-        let names = disk.list(segment::FOLDER).map_err(Error::io(segment::FOLDER))?;
+        let names = disk.list(segment::DIR).map_err(Error::io(segment::DIR))?;
         let Some(last) = names.iter().filter_map(|name| segment::number(name)).max() else {
             return Err(error);
         };
@@ -103,7 +103,7 @@ fn cut_log(disk: &Arc<dyn Disk>, options: &Options) -> Result<Option<String>, Er
                     file.sync_data()
                 })
             }
-            _ => disk.remove(&last).and_then(|()| disk.sync_folder(segment::FOLDER)),
+            _ => disk.remove(&last).and_then(|()| disk.sync_dir(segment::DIR)),
         };
         cut.map_err(Error::io(last))?;
     }

@@ -17,7 +17,7 @@ use super::Inner;
 use crate::{
     Error,
     group::LogStore,
-    planted::{self, Bug},
+    mutant::{self, Bug},
     wal::{SMALL_SEGMENT_BYTES, WalMetrics},
 };
 
@@ -50,7 +50,7 @@ impl Inner {
             let sorted: u64 = self.tables.sorted().iter().map(|table| table.bytes()).sum();
             let tables = sorted
                 + self.settler.scrubber.last().1.rows * SETTLED_ROW_BYTES
-                + self.tables.overlay_bytes() as u64;
+                + self.tables.memtable_bytes() as u64;
             let is_large = self.wal.extent().bytes > tables.max(WASTE_FACTOR * SMALL_SEGMENT_BYTES);
             let is_shrinking = self.wal.oldest_within_bounds().is_some();
             quiet.should_shrink = written - quiet.written < QUIET_BYTES_MAX && is_large && !is_shrinking;
@@ -78,7 +78,7 @@ impl Inner {
     fn drop_segments(&self) -> Result<(), Error> {
         let needs = self.needs();
         // That entries were purged must be durable before they go, or they would be missed.
-        if !planted::is(Bug::EarlyPurge) {
+        if !mutant::is(Bug::EarlyPurge) {
             self.wal.barrier()?;
         }
         self.wal.drop_before(needs.oldest)?;

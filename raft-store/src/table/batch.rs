@@ -2,22 +2,22 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{KeyRange, Overlay, Scan, Tables, Value, Write, put_over, scan::Sought};
+use super::{KeyRange, Memtable, Scan, Tables, Value, Write, put_over, scan::Sought};
 
 pub struct Batch {
     tables: Tables,
     /// What was kept.
-    writes: Overlay,
+    writes: Memtable,
     /// What was written since, and may be taken back.
-    latest: Overlay,
+    latest: Memtable,
 }
 
 impl Batch {
     pub(crate) fn new(tables: Tables) -> Batch {
-        Batch { tables, writes: Overlay::new(), latest: Overlay::new() }
+        Batch { tables, writes: Memtable::new(), latest: Memtable::new() }
     }
 
-    pub(super) fn into_writes(mut self) -> Overlay {
+    pub(super) fn into_writes(mut self) -> Memtable {
         self.keep();
         self.writes
     }

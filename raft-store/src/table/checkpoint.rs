@@ -1,8 +1,8 @@
-//! Checkpoints: the overlay becomes a sorted table on the disk.
+//! Checkpoints: the memtable becomes a sorted table on the disk.
 //!
-//! A thread of its own freezes the active overlay, waits until the log is durable as far as the rows reflect
+//! A thread of its own freezes the active memtable, waits until the log is durable as far as the rows reflect
 //! it, and writes them in order into a new file. When that is there, the log up to here may be purged. Applies and
-//! readers go on meanwhile; only when the next overlay has become twice as large as it should be do applies wait.
+//! readers go on meanwhile; only when the next memtable has become twice as large as it should be do applies wait.
 
 use std::{
     collections::BTreeMap,
@@ -17,11 +17,11 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    Frozen, KeyRange, Mark, Marks, OrderedTable, Overlay, Tables, Value,
+    Frozen, KeyRange, Mark, Marks, Memtable, OrderedTable, Tables, Value,
     merge::lay_over,
     pin::Pins,
-    shelf::{NewFile, Shelf},
     sstable::{About, SsTable},
+    table_set::{NewFile, TableSet},
 };
 use crate::{Error, Trouble, keys};
 
@@ -29,19 +29,19 @@ use crate::{Error, Trouble, keys};
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long it waits after a failure that may pass.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Little is so small a part of what an overlay may have.
+/// Little is so small a part of what an memtable may have.
 const LITTLE_PART: usize = 16;
 /// With so many sorted tables compaction is far behind, and gets some time before there is another one. Not for ever:
 /// it may itself wait for room on the disk.
 const SORTED_TABLES_MANY: usize = 48;
 const BEHIND_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Applies wait when the active overlay is so many times as large as it should be.
+/// Applies wait when the active memtable is so many times as large as it should be.
 const STALL_FACTOR: usize = 2;
 
 /// When a checkpoint is made without being asked for, and what becomes of it later.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckpointOptions {
-    pub overlay_bytes_max: usize,
+    pub memtable_bytes_max: usize,
     pub every: Duration,
     /// So many sorted tables of about the same size are made one.
     pub tables_merged: usize,
@@ -52,7 +52,7 @@ pub struct CheckpointOptions {
 impl Default for CheckpointOptions {
     fn default() -> CheckpointOptions {
         CheckpointOptions {
-            overlay_bytes_max: 32 << 20,
+            memtable_bytes_max: 32 << 20,
             every: Duration::from_secs(60),
             tables_merged: 8,
             sorted_bytes_max: 1 << 30,
@@ -102,14 +102,14 @@ struct Progress {
 }
 
 impl Checkpoints {
-    pub(super) fn new(durable: &Marks, overlay_bytes_max: usize) -> Checkpoints {
+    pub(super) fn new(durable: &Marks, memtable_bytes_max: usize) -> Checkpoints {
         Checkpoints {
             progress: Mutex::new(Progress { durable: durable.clone(), ..Progress::default() }),
             wanted: Condvar::new(),
             done: Condvar::new(),
             pins: Pins::default(),
             active_bytes: AtomicUsize::new(0),
-            active_bytes_max: overlay_bytes_max,
+            active_bytes_max: memtable_bytes_max,
             shrunk: Notify::new(),
             metrics: CheckpointMetrics::default(),
         }
@@ -119,7 +119,7 @@ impl Checkpoints {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The active overlay has so many bytes now.
+    /// The active memtable has so many bytes now.
     pub(super) fn grown(&self, active_bytes: usize) {
         let before = self.active_bytes.swap(active_bytes, Ordering::Relaxed);
         if before < self.active_bytes_max && active_bytes >= self.active_bytes_max {
@@ -139,7 +139,7 @@ impl Checkpoints {
         self.lock().is_closing
     }
 
-    /// The active overlay is a new one.
+    /// The active memtable is a new one.
     pub(super) fn frozen(&self) {
         self.active_bytes.store(0, Ordering::Relaxed);
         self.shrunk.notify_waiters();
@@ -202,7 +202,7 @@ impl Tables {
         }
     }
 
-    /// Waits while the overlay is much larger than it should be; an error when it will stay so.
+    /// Waits while the memtable is much larger than it should be; an error when it will stay so.
     pub(crate) async fn room(&self) -> Result<(), Error> {
         let checkpoints = &self.shared.checkpoints;
         while checkpoints.is_too_large() {
@@ -355,7 +355,7 @@ impl Checkpointer {
                 || checkpoints.is_large()
                 || last.elapsed() >= self.options.every;
             // Rows that are imported move no mark.
-            let has_rows = self.tables.overlay_bytes() > 0;
+            let has_rows = self.tables.memtable_bytes() > 0;
             let is_changed = has_rows || self.tables.layers().marks != progress.durable;
             drop(progress);
             if !is_due {
@@ -415,9 +415,9 @@ impl From<Failure> for Error {
     }
 }
 
-/// Writes overlays out, and whatever else becomes a table on top of the others.
+/// Writes memtables out, and whatever else becomes a table on top of the others.
 pub(crate) struct Flusher {
-    pub(crate) shelf: Arc<Shelf>,
+    pub(crate) table_set: Arc<TableSet>,
     /// The number of the last checkpoint. One is made at a time.
     last: Mutex<u64>,
     /// Waits until the log is durable as far as anything can have been applied.
@@ -426,11 +426,11 @@ pub(crate) struct Flusher {
 
 impl Flusher {
     pub(crate) fn new(
-        shelf: Arc<Shelf>,
+        table_set: Arc<TableSet>,
         last: u64,
         log_barrier: Box<dyn Fn() -> Result<(), Error> + Send + Sync>,
     ) -> Flusher {
-        Flusher { shelf, last: Mutex::new(last), log_barrier }
+        Flusher { table_set, last: Mutex::new(last), log_barrier }
     }
 
     fn lock(&self) -> MutexGuard<'_, u64> {
@@ -457,11 +457,11 @@ impl Flusher {
     }
 
     fn write(&self, frozen: &[Arc<Frozen>], about: About) -> Result<Arc<SsTable>, Error> {
-        let file = self.shelf.new_file().map_err(Error::io("a new table"))?;
+        let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
         let mut writer = file.writer();
-        let mut put = |rows: &Overlay| {
+        let mut put = |rows: &Memtable| {
             rows.iter().try_for_each(|(key, write)| {
-                // One row at a time: all of them encoded at once would be a second overlay.
+                // One row at a time: all of them encoded at once would be a second memtable.
                 let value = write.value.as_ref().map(Value::to_bytes);
                 writer.put(key, value.as_deref(), write.is_new)
             })
@@ -470,7 +470,7 @@ impl Flusher {
             [one] => put(&one.rows)?,
             several => put(&laid_over_each_other(several))?,
         }
-        self.shelf.put(&file, writer.finish(about)?)
+        self.table_set.put(&file, writer.finish(about)?)
     }
 
     /// A file that holds a group's rows, and no others, becomes what there is of it.
@@ -487,7 +487,7 @@ impl Flusher {
         let mut marks = self.flush(tables, &mut last)?;
         marks.insert(group, mark.clone());
         let about = About { first: *last + 1, last: *last + 1, cleared: ranges, marks: marks.clone() };
-        let table = self.shelf.put(file, file.open()?.with(about)?)?;
+        let table = self.table_set.put(file, file.open()?.with(about)?)?;
         *last += 1;
         tables.installed(table, group, mark);
         tables.shared.checkpoints.set_durable(marks);
@@ -495,9 +495,9 @@ impl Flusher {
     }
 }
 
-/// What several frozen overlays say together.
-fn laid_over_each_other(frozen: &[Arc<Frozen>]) -> Overlay {
-    let mut all = Overlay::new();
+/// What several frozen memtables say together.
+fn laid_over_each_other(frozen: &[Arc<Frozen>]) -> Memtable {
+    let mut all = Memtable::new();
     for (key, write) in frozen.iter().flat_map(|frozen| &frozen.rows) {
         if let Some(write) = lay_over(all.remove(key), write.clone()) {
             all.insert(key.clone(), write);

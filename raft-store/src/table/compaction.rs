@@ -21,9 +21,9 @@ use super::{
     KeyRange, Tables,
     checkpoint::CheckpointOptions,
     merge::Merge,
-    settle::Settler,
-    shelf::Shelf,
+    migrate::Settler,
     sstable::{About, END_KEY_BYTES, SsTable},
+    table_set::TableSet,
 };
 use crate::Error;
 
@@ -45,7 +45,7 @@ const RECLAIM_ANYWAY_BYTES: u64 = 8 << 20;
 
 pub(crate) struct Compactor {
     pub(crate) tables: Tables,
-    pub(crate) shelf: Arc<Shelf>,
+    pub(crate) table_set: Arc<TableSet>,
     pub(crate) settler: Arc<Settler>,
     pub(crate) options: CheckpointOptions,
     /// The oldest table is being moved, since before a start perhaps.
@@ -108,7 +108,7 @@ impl Compactor {
     fn merge_due(&self, sorted: &[Arc<SsTable>], first: usize) -> Result<Step, Error> {
         let bytes: Vec<u64> = sorted[first..].iter().map(|table| table.bytes()).collect();
         let due = due(&bytes, self.options.tables_merged).map(|due| first + due.start..first + due.end);
-        let Some(due) = due.filter(|due| self.shelf.has_room_for(&sorted[due.clone()])) else {
+        let Some(due) = due.filter(|due| self.table_set.has_room_for(&sorted[due.clone()])) else {
             return Ok(Step::Idle);
         };
         self.merge(&sorted[due.clone()], due.start == 0)?;
@@ -124,11 +124,11 @@ impl Compactor {
         // Asking revokes idle pins, so it is asked only when they are in the way.
         let is_pinned = || self.tables.shared.checkpoints.pins.are_held();
         let rested = self.reclaimed.elapsed();
-        let may_reclaim = rested >= self.options.every && self.shelf.has_room_for(&sorted);
+        let may_reclaim = rested >= self.options.every && self.table_set.has_room_for(&sorted);
         let has_base = self.tables.shared.is_base_used.load(Ordering::Acquire);
         let frees_base = may_reclaim && has_base && sorted.get(..1).is_some_and(is_wasteful);
         let is_too_much = frees_base || bytes.iter().sum::<u64>() > self.options.sorted_bytes_max;
-        let fits = || sorted.get(..1).is_some_and(|oldest| self.shelf.has_room_for(oldest));
+        let fits = || sorted.get(..1).is_some_and(|oldest| self.table_set.has_room_for(oldest));
         let should_settle = self.is_settling || (is_too_much && fits());
         if let Some(oldest) = sorted.first().filter(|_| should_settle && !is_pinned()) {
             self.settle(oldest)?;
@@ -161,7 +161,7 @@ impl Compactor {
         self.is_settling = !self.settler.settle(table, || checkpoints.is_closing())?;
         if !self.is_settling {
             self.tables.replaced(std::slice::from_ref(table), None);
-            self.shelf.remove(table);
+            self.table_set.remove(table);
             self.tables.checkpoint_metrics().settled_rows.fetch_add(table.rows(), Ordering::Relaxed);
         }
         Ok(())
@@ -175,9 +175,9 @@ impl Compactor {
         let is_bottom = are_oldest && !self.tables.shared.is_base_used.load(Ordering::Acquire);
         let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_KEY_BYTES] };
         let mut rows = Merge::new(None, old, &everything.into(), false)?;
-        let file = self.shelf.new_file().map_err(Error::io("a new table"))?;
+        let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
         let mut writer = file.writer();
-        let (reserve, mut unchecked) = (self.shelf.free_bytes() / 2, 0);
+        let (reserve, mut unchecked) = (self.table_set.free_bytes() / 2, 0);
         while let Some(row) = rows.next()? {
             let value = row.value();
             if value.is_some() || !is_bottom {
@@ -189,7 +189,7 @@ impl Compactor {
                 if checkpoints.is_closing() {
                     return Ok(());
                 }
-                if self.shelf.free_bytes() < reserve {
+                if self.table_set.free_bytes() < reserve {
                     return Err(Error::io("a merged table")(std::io::ErrorKind::StorageFull.into()));
                 }
             }
@@ -201,10 +201,10 @@ impl Compactor {
             cleared: union(cleared.collect()),
             marks: newest.about().marks.clone(),
         };
-        let new = self.shelf.put(&file, writer.finish(about)?)?;
+        let new = self.table_set.put(&file, writer.finish(about)?)?;
         self.tables.checkpoint_metrics().merged_bytes.fetch_add(new.bytes(), Ordering::Relaxed);
         self.tables.replaced(old, Some(new));
-        old.iter().for_each(|table| self.shelf.remove(table));
+        old.iter().for_each(|table| self.table_set.remove(table));
         Ok(())
     }
 }

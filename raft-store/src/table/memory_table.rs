@@ -37,7 +37,7 @@ impl MemoryTable {
         let mut state = self.lock();
         let mut rows = std::mem::take(&mut state.durable);
         for (key, value) in std::mem::take(&mut state.unflushed) {
-            if !disk.chance(1, 2) {
+            if !disk.rng(1, 2) {
                 continue;
             }
             match value {

@@ -1,6 +1,6 @@
 //! Reading the rows of one moment at leisure.
 //!
-//! A snapshot wants the rows of one moment, without stopping applies: it freezes the active overlay, and keeps all
+//! A snapshot wants the rows of one moment, without stopping applies: it freezes the active memtable, and keeps all
 //! layers that there are. Only the durable table below them changes, so nothing moves there while somebody reads so.
 //! A reader that makes no progress for a while gets an error and asks again.
 

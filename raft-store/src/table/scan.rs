@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    Frozen, KeyRange, Overlay, Tables, Value, Write,
+    Frozen, KeyRange, Memtable, Tables, Value, Write,
     merge::Merge,
     sstable::{Entry, KeyHash},
 };
@@ -129,7 +129,7 @@ impl Iterator for Scan {
     }
 }
 
-pub(super) type OverlayRows = Vec<(Vec<u8>, Option<Value>)>;
+pub(super) type MemtableRows = Vec<(Vec<u8>, Option<Value>)>;
 type Looked = (VecDeque<(Vec<u8>, Value)>, Option<Vec<u8>>);
 
 impl Left {
@@ -141,11 +141,11 @@ impl Left {
         self.sought.range.from >= self.sought.range.to
     }
 
-    pub(super) fn of(&self, overlay: &Overlay) -> OverlayRows {
+    pub(super) fn of(&self, memtable: &Memtable) -> MemtableRows {
         if self.is_empty() {
             return Vec::new();
         }
-        let range = overlay.range::<[u8], _>((
+        let range = memtable.range::<[u8], _>((
             std::ops::Bound::Included(&self.sought.range.from[..]),
             std::ops::Bound::Excluded(&self.sought.range.to[..]),
         ));
@@ -163,19 +163,19 @@ impl Left {
         &self,
         stored: &mut Stored,
         frozen: &[Arc<Frozen>],
-        active: OverlayRows,
+        active: MemtableRows,
     ) -> Result<Looked, Error> {
         let frozen = frozen.iter().map(|frozen| self.of(&frozen.rows));
-        let overlays: Vec<OverlayRows> = frozen.chain([active]).collect();
+        let memtables: Vec<MemtableRows> = frozen.chain([active]).collect();
 
-        // An overlay that gave a full piece may have more rows beyond its last.
-        let full = overlays.iter().filter(|rows| rows.len() == self.piece);
+        // An memtable that gave a full piece may have more rows beyond its last.
+        let full = memtables.iter().filter(|rows| rows.len() == self.piece);
         let ends = full.filter_map(|rows| rows.last()).map(|(key, _)| key.clone());
         let mut horizon = if self.backward { ends.max() } else { ends.min() };
 
         let mut merged: BTreeMap<Vec<u8>, Option<Value>> = BTreeMap::new();
-        for overlay in overlays {
-            merged.extend(overlay);
+        for memtable in memtables {
+            merged.extend(memtable);
         }
         let mut read = 0;
         let is_within = |key: &[u8]| match &horizon {

@@ -44,7 +44,7 @@ const INLINE_BYTES_MAX: usize = 8 << 10;
 const PIECE_BYTES: usize = 24 << 10;
 /// Its file grows by so much.
 const SEGMENT_BYTES: usize = 2 << 20;
-/// Its file, in its folder.
+/// Its file, in its directory.
 const DB_FILE: &str = "db";
 /// Its settings, which it never syncs.
 const CONFIG_FILE: &str = "conf";
@@ -73,20 +73,20 @@ pub struct SledTable {
 
 impl SledTable {
     /// With `may_be_unsafe` also where a power cut may damage the file.
-    pub fn open(folder: &Path, cache_bytes: u64, may_be_unsafe: bool) -> Result<SledTable, Error> {
-        Self::open_and_clear(folder, cache_bytes, may_be_unsafe, CLEAR_EVERY)
+    pub fn open(dir: &Path, cache_bytes: u64, may_be_unsafe: bool) -> Result<SledTable, Error> {
+        Self::open_and_clear(dir, cache_bytes, may_be_unsafe, CLEAR_EVERY)
     }
 
     fn open_and_clear(
-        folder: &Path,
+        dir: &Path,
         cache_bytes: u64,
         may_be_unsafe: bool,
         clear_every: Duration,
     ) -> Result<SledTable, Error> {
-        wait_until_let_go(&folder.join(DB_FILE))?;
-        let file = written_through::prepare(folder, DB_FILE, may_be_unsafe)?;
+        wait_until_let_go(&dir.join(DB_FILE))?;
+        let file = written_through::prepare(dir, DB_FILE, may_be_unsafe)?;
         let config = sled::Config::new()
-            .path(folder)
+            .path(dir)
             .segment_size(SEGMENT_BYTES)
             .cache_capacity(cache_bytes)
             .flush_every_ms(Some(clear_every.as_millis() as u64))
@@ -99,8 +99,7 @@ impl SledTable {
             Err(_) => return Err(Error::Tables("sled can't make sense of its file".to_owned())),
         };
         file.sync_all().map_err(Error::io(FILE))?;
-        for synced in [Some(&*folder.join(CONFIG_FILE)), Some(folder), folder.parent()].into_iter().flatten()
-        {
+        for synced in [Some(&*dir.join(CONFIG_FILE)), Some(dir), dir.parent()].into_iter().flatten() {
             let done = File::open(synced).and_then(|synced| synced.sync_all());
             done.map_err(Error::io(synced.display().to_string()))?;
         }
@@ -400,14 +399,14 @@ fn damaged(key: &[u8]) -> Error {
 mod tests {
     use super::*;
 
-    fn open(folder: &Path) -> SledTable {
-        SledTable::open(folder, 1 << 20, true).expect("it opens")
+    fn open(dir: &Path) -> SledTable {
+        SledTable::open(dir, 1 << 20, true).expect("it opens")
     }
 
     #[test]
     fn large_values_come_back_whole_and_leave_nothing_behind() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let table = open(folder.path());
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = open(dir.path());
         let key = b"uk".to_vec();
         for bytes in [0, 1, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1, 1 << 20, 3 * INLINE_BYTES_MAX, 5] {
             let value: Vec<u8> = (0..bytes).map(|at| (at * 7 + bytes) as u8).collect();
@@ -419,15 +418,15 @@ mod tests {
         assert_eq!((table.db.len(), table.pieces.len()), (1, 0), "pieces of replaced values are gone");
         table.write(&[(key.clone(), Some(vec![1; 1 << 20].into())), (key.clone(), None)]).expect("it writes");
         assert_eq!((table.get(&key).expect("it reads"), table.pieces.len()), (None, 0));
-        assert!(!folder.path().join("blobs").read_dir().is_ok_and(|mut blobs| blobs.next().is_some()));
+        assert!(!dir.path().join("blobs").read_dir().is_ok_and(|mut blobs| blobs.next().is_some()));
     }
 
     /// Whatever is written, in whatever order: the pages hold what a plain sorted map would, and are neither too small
     /// nor too many.
     #[test]
     fn pages_grow_and_shrink_with_their_rows() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let table = open(folder.path());
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = open(dir.path());
         let key = |number: u32| number.wrapping_mul(0x9e37_79b1).to_be_bytes().to_vec();
         let mut model = BTreeMap::new();
         let check = |model: &BTreeMap<Vec<u8>, Bytes>| {
@@ -465,8 +464,8 @@ mod tests {
         };
         // The last page is divided; the first shrinks and takes the second in.
         for change in [rows(24..34, Some(2)), [rows(0..11, None), rows(13..15, Some(2))].concat()] {
-            let folder = tempfile::tempdir().expect("a folder");
-            let table = open(folder.path());
+            let dir = tempfile::tempdir().expect("a directory");
+            let table = open(dir.path());
             let mut model = BTreeMap::from_iter(rows(0..24, Some(1)));
             table.write(&rows(0..24, Some(1))).expect("it writes");
             let (begin, last_page) = table.db.last().expect("it reads").expect("a page");
@@ -477,7 +476,7 @@ mod tests {
             table.flush().expect("it flushes");
             drop(table);
 
-            let table = open(folder.path());
+            let table = open(dir.path());
             table.write(&change).expect("it writes");
             model.extend(change);
             for (key, value) in &model {
@@ -497,8 +496,8 @@ mod tests {
         const STAYING_A_ROUND: u32 = 100;
         const ROUNDS: u32 = 150;
         const ROW_BYTES: usize = 1_000;
-        let folder = tempfile::tempdir().expect("a folder");
-        let table = SledTable::open_and_clear(folder.path(), 16 << 20, true, Duration::from_millis(10))
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = SledTable::open_and_clear(dir.path(), 16 << 20, true, Duration::from_millis(10))
             .expect("it opens");
         for round in 0..ROUNDS {
             let changing = (0..CHANGING).map(|row| (b'c', row));
@@ -518,12 +517,12 @@ mod tests {
 
     #[test]
     fn a_file_that_is_let_go_of_late_is_waited_for() {
-        let folder = tempfile::tempdir().expect("a folder");
-        drop(open(folder.path()));
-        let file = File::open(folder.path().join(DB_FILE)).expect("it opens");
+        let dir = tempfile::tempdir().expect("a directory");
+        drop(open(dir.path()));
+        let file = File::open(dir.path().join(DB_FILE)).expect("it opens");
         file.lock().expect("it locks");
         std::thread::scope(|scope| {
-            let opening = scope.spawn(|| open(folder.path()));
+            let opening = scope.spawn(|| open(dir.path()));
             thread::sleep(Duration::from_millis(50));
             drop(file);
             opening.join().expect("it opens");
@@ -532,8 +531,8 @@ mod tests {
 
     #[test]
     fn a_reader_never_mixes_two_values() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let table = open(folder.path());
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = open(dir.path());
         let value = |byte: u8| Bytes::from(vec![byte; 100_000 + usize::from(byte)]);
         table.write(&[(b"uk".to_vec(), Some(value(0)))]).expect("it writes");
         std::thread::scope(|scope| {
@@ -552,17 +551,17 @@ mod tests {
     /// sled writes down what it knows of its pages whenever it opens, and a kill may come in between.
     #[test]
     fn what_an_interrupted_opening_leaves_does_not_close_the_table() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let rows: Vec<Row> =
             (0u32..100).map(|row| (row.to_be_bytes().to_vec(), Some(vec![7; 500].into()))).collect();
-        let table = open(folder.path());
+        let table = open(dir.path());
         table.write(&rows).expect("it writes");
         table.flush().expect("it flushes");
         drop(table);
         for bytes in [0, 7, 300] {
-            std::fs::write(folder.path().join("snap.00000000001F.generating"), vec![7; bytes])
+            std::fs::write(dir.path().join("snap.00000000001F.generating"), vec![7; bytes])
                 .expect("it writes");
-            let found = open(folder.path()).range(&[], &[255; 5], usize::MAX, false).expect("it reads");
+            let found = open(dir.path()).range(&[], &[255; 5], usize::MAX, false).expect("it reads");
             assert_eq!(found.len(), rows.len());
         }
     }
@@ -572,26 +571,26 @@ mod tests {
     fn a_damaged_file_is_an_error_and_no_panic() {
         let rows: Vec<Row> =
             (0u32..3000).map(|row| (row.to_be_bytes().to_vec(), Some(vec![row as u8; 500].into()))).collect();
-        let mut refused = 0;
+        let mut rejected = 0;
         for damage in ["conf", "db", "snap"] {
-            let folder = tempfile::tempdir().expect("a folder");
+            let dir = tempfile::tempdir().expect("a directory");
             {
-                let table = open(folder.path());
+                let table = open(dir.path());
                 table.write(&rows).expect("it writes");
                 table.flush().expect("it flushes");
             }
-            for file in folder.path().read_dir().expect("a folder").flatten() {
+            for file in dir.path().read_dir().expect("a directory").flatten() {
                 if file.file_name().to_string_lossy().starts_with(damage) {
                     let mut content = std::fs::read(file.path()).expect("it reads");
                     content.iter_mut().step_by(97).for_each(|byte| *byte ^= 0x5a);
                     std::fs::write(file.path(), content).expect("it writes");
                 }
             }
-            let opened = SledTable::open(folder.path(), 1 << 20, true);
+            let opened = SledTable::open(dir.path(), 1 << 20, true);
             let read = opened.and_then(|table| table.range(&[], &[255; 5], usize::MAX, false));
-            refused += u32::from(read.is_err());
+            rejected += u32::from(read.is_err());
         }
-        assert!(refused > 0, "damage is noticed");
+        assert!(rejected > 0, "damage is noticed");
     }
 
     /// Two pages, the note of their division, and a value in pieces.
@@ -604,8 +603,8 @@ mod tests {
         }
         let value = |key: u8| Bytes::from(vec![key; if key == 7 { 25_000 } else { 1_000 }]);
         let rows: Vec<Row> = (0..20).map(|key| (vec![key], Some(value(key)))).collect();
-        let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
-        let (new, old) = (open(folders[0].path()), open(folders[1].path()));
+        let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let (new, old) = (open(dirs[0].path()), open(dirs[1].path()));
         new.write(&rows).expect("it writes");
         let mut written = Trees::new();
         for tree in trees(&new) {

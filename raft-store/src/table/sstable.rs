@@ -726,7 +726,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_out_of_order_are_refused() {
+    fn rows_out_of_order_are_rejected() {
         let disk = SimDisk::new(1);
         let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
         writer.put(b"", None, false).expect("the first key of all");

@@ -2,15 +2,15 @@
 //!
 //! openraft, the log and the tables are real; the disks are [`SimDisk`]s, messages are calls that travel for a
 //! while, and the clock is simulated: it moves only when every task and every log has done what there was to do.
-//! From its seed each story draws one kind of fault or two, and for some seconds they come and go while clients
+//! From its seed each scenario draws one kind of fault or two, and for some seconds they come and go while clients
 //! write. Then all is healed, and within ten seconds every client must be answered and every member have the same
 //! rows, with all that was acknowledged in them once, and nothing twice.
 //!
-//! It is not the same bit for bit when a seed is run again: openraft draws the time-outs of elections by itself, and
+//! It is not the same bit for bit when a seed is run again: openraft draws the timeouts of elections by itself, and
 //! the writer of a log is a thread. What is above the store, a node's shards and its place among its peers, has
 //! no part in it.
 //!
-//! `EVERLOG_CLUSTER_SEEDS` says how many stories there are, `EVERLOG_CLUSTER_FIRST` with which to go on, and
+//! `EVERLOG_CLUSTER_SEEDS` says how many scenarios there are, `EVERLOG_CLUSTER_FIRST` with which to go on, and
 //! `EVERLOG_CLUSTER_SEED` runs one alone.
 
 mod network;
@@ -38,7 +38,7 @@ type Raft = openraft::Raft<Types, StateMachine>;
 
 const SEEDS: u64 = FAULTS.len() as u64;
 /// A long run says how far it is.
-const STORIES_BETWEEN_WORDS: u64 = 100;
+const SCENARIOS_BETWEEN_WORDS: u64 = 100;
 const MEMBERS: u64 = 3;
 const GROUP: u64 = 1;
 const CLIENTS: u64 = 4;
@@ -103,23 +103,23 @@ fn nothing_acknowledged_is_lost_by_a_power_cut_a_partition_or_a_sick_disk() {
     let (mut seen, count) = (BTreeMap::<Fault, usize>::new(), seeds.end - seeds.start);
     let (mut acknowledged, mut unknown) = (0, 0);
     for seed in seeds {
-        if seed % STORIES_BETWEEN_WORDS == 0 && seed > 0 {
-            println!("{seed} stories");
+        if seed % SCENARIOS_BETWEEN_WORDS == 0 && seed > 0 {
+            println!("{seed} scenarios");
         }
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().start_paused(true).max_blocking_threads(1).build();
         let told = runtime.expect("a runtime").block_on(async {
-            let mut story = Story::begin(seed).await;
-            story.live().await;
-            story.heal().await;
-            story.faults.iter().for_each(|fault| *seen.entry(*fault).or_default() += 1);
-            story.judge()
+            let mut scenario = Scenario::begin(seed).await;
+            scenario.live().await;
+            scenario.heal().await;
+            scenario.faults.iter().for_each(|fault| *seen.entry(*fault).or_default() += 1);
+            scenario.judge()
         });
         acknowledged += told.0;
         unknown += told.1;
     }
     println!(
-        "{count} stories, {acknowledged} writes acknowledged, {unknown} of unknown fate, faults: {seen:?}"
+        "{count} scenarios, {acknowledged} writes acknowledged, {unknown} of unknown fate, faults: {seen:?}"
     );
     if only.is_none() {
         assert!(acknowledged > 100 * count, "too little was written to prove anything");
@@ -165,7 +165,7 @@ struct Told {
     is_over: bool,
 }
 
-struct Story {
+struct Scenario {
     seed: u64,
     random: StdRng,
     nodes: BTreeMap<u64, Node>,
@@ -183,8 +183,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Story {
-    async fn begin(seed: u64) -> Story {
+impl Scenario {
+    async fn begin(seed: u64) -> Scenario {
         let mut random = StdRng::seed_from_u64(seed);
         // Each has its turn, and in every second turn another one comes with it.
         let (turn, at) = (seed / FAULTS.len() as u64, seed as usize % FAULTS.len());
@@ -195,7 +195,7 @@ impl Story {
             let world = World::new(seed * MEMBERS + id);
             Node { world, running: None, starts_at: None, is_damaged: false, has_bad_disk: false }
         };
-        let mut story = Story {
+        let mut scenario = Scenario {
             seed,
             random,
             nodes: (1..=MEMBERS).map(|id| (id, node(id))).collect(),
@@ -207,16 +207,16 @@ impl Story {
             ends: Vec::new(),
         };
         for id in 1..=MEMBERS {
-            story.start(id).await;
+            scenario.start(id).await;
         }
         let members: BTreeMap<u64, Member> = (1..=MEMBERS).map(|id| (id, Member::default())).collect();
-        let first = story.nodes[&1].running.as_ref().expect("it runs").0.clone();
-        story.during(async move { first.initialize(members).await }).await.expect("the group is formed");
+        let first = scenario.nodes[&1].running.as_ref().expect("it runs").0.clone();
+        scenario.during(async move { first.initialize(members).await }).await.expect("the group is formed");
         for client in 0..CLIENTS {
             let start = Duration::from_millis(7 * client);
-            tokio::spawn(write(story.network.clone(), story.told.clone(), start));
+            tokio::spawn(write(scenario.network.clone(), scenario.told.clone(), start));
         }
-        story
+        scenario
     }
 
     /// Lets time pass while something is waited for.
@@ -512,7 +512,7 @@ fn config() -> openraft::Config {
     config.validate().expect("a right configuration")
 }
 
-/// Writes one thing after the other at whoever leads, until the story is over.
+/// Writes one thing after the other at whoever leads, until the scenario is over.
 async fn write(network: Network, told: Arc<Mutex<Told>>, start: Duration) {
     sleep(start).await;
     while !lock(&told).is_over {

@@ -170,12 +170,12 @@ fn the_checksum_of_sled_does_not_trust_a_row_that_claims_to_be_new() {
         drop(store);
         let disk = Arc::new(world.disk.clone());
         let damage = Arc::new(crate::damage::DamageRecord::open(disk.clone()).expect("it opens"));
-        let shelf = crate::table::shelf::Shelf::new(disk, None, damage).expect("it opens");
-        let file = shelf.new_file().expect("a file");
+        let table_set = crate::table::table_set::TableSet::new(disk, None, damage).expect("it opens");
+        let file = table_set.new_file().expect("a file");
         let mut writer = file.writer();
         writer.put(&super::support::key(GROUP, "chain"), Some(b"again"), true).expect("it writes");
         let about = crate::table::sstable::About { first: 2, last: 2, ..Default::default() };
-        shelf.put(&file, writer.finish(about).expect("it is whole")).expect("it is durable");
+        table_set.put(&file, writer.finish(about).expect("it is whole")).expect("it is durable");
 
         let store = world.open_with(options_to_settle()).expect("it opens");
         assert!(settled(&store).await);

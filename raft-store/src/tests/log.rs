@@ -104,8 +104,8 @@ fn a_later_write_that_ends_with_zeros_proves_damage() {
         group.append_durably(9, &[0; 4]).await;
         drop((group, store));
         world.disk.flip_bit(FIRST_SEGMENT, earlier.end as u64 - 1, 2);
-        let refused = world.open().err();
-        assert!(matches!(refused, Some(Error::Corrupt { .. })), "{refused:?}");
+        let rejected = world.open().err();
+        assert!(matches!(rejected, Some(Error::Corrupt { .. })), "{rejected:?}");
     });
 }
 
@@ -119,10 +119,10 @@ fn a_damaged_last_write_is_cut_only_where_others_have_it() {
         for (at, bit) in last.clone().flat_map(|at| [(at, 0), (at, 3), (at, 7)]) {
             world.disk.flip_bit(FIRST_SEGMENT, at as u64, bit);
             let damaged = world.disk.content(FIRST_SEGMENT);
-            let refused = world.open().err();
+            let rejected = world.open().err();
             let is_right =
-                matches!(refused, Some(Error::DamagedEnd { offset, .. }) if offset == last.start as u64);
-            assert!(is_right, "bit {bit} of byte {at}: {refused:?}");
+                matches!(rejected, Some(Error::DamagedEnd { offset, .. }) if offset == last.start as u64);
+            assert!(is_right, "bit {bit} of byte {at}: {rejected:?}");
             assert_eq!(world.disk.content(FIRST_SEGMENT), damaged, "nothing is cut");
             world.disk.flip_bit(FIRST_SEGMENT, at as u64, bit);
         }
@@ -157,7 +157,7 @@ fn zeros_in_a_damaged_last_write_do_not_make_it_a_torn_one() {
 }
 
 #[test]
-fn damage_before_a_later_write_is_refused_and_nothing_is_cut() {
+fn damage_before_a_later_write_is_rejected_and_nothing_is_cut() {
     run(async {
         let world = World::new(1);
         drop(with_entries(&world, 400).await);
@@ -167,8 +167,8 @@ fn damage_before_a_later_write_is_refused_and_nothing_is_cut() {
             for at in (segment::HEADER_BYTES..used - 200).step_by(991).chain([0, 9]) {
                 world.disk.flip_bit(name, at, (at % 8) as u8);
                 let before = world.disk.content(name);
-                let refused = world.open().err();
-                assert!(matches!(refused, Some(Error::Corrupt { .. })), "byte {at} of {name}: {refused:?}");
+                let rejected = world.open().err();
+                assert!(matches!(rejected, Some(Error::Corrupt { .. })), "byte {at} of {name}: {rejected:?}");
                 assert_eq!(world.disk.content(name), before, "nothing is cut");
                 world.disk.flip_bit(name, at, (at % 8) as u8);
             }
@@ -179,7 +179,7 @@ fn damage_before_a_later_write_is_refused_and_nothing_is_cut() {
 }
 
 #[test]
-fn damage_of_other_kinds_is_refused_too() {
+fn damage_of_other_kinds_is_rejected_too() {
     run(async {
         let fresh = || async {
             let world = World::new(1);
@@ -217,7 +217,7 @@ fn damage_of_other_kinds_is_refused_too() {
 }
 
 #[test]
-fn a_log_that_lost_what_was_applied_is_refused() {
+fn a_log_that_lost_what_was_applied_is_rejected() {
     run(async {
         let world = World::new(1);
         {
@@ -230,8 +230,8 @@ fn a_log_that_lost_what_was_applied_is_refused() {
         content[last].fill(0);
         world.disk.replace(FIRST_SEGMENT, Some(content));
         let store = world.open().expect("the log alone looks like one that was torn");
-        let refused = Group::open(&store, 3).err();
-        assert!(matches!(refused, Some(Error::Missing { group: 3, index: 9 })), "{refused:?}");
+        let rejected = Group::open(&store, 3).err();
+        assert!(matches!(rejected, Some(Error::Missing { group: 3, index: 9 })), "{rejected:?}");
         drop(store);
         let store = world.open_with(Options { may_lack_end: true, ..options() }).expect("it opens");
         assert_eq!(Group::open(&store, 3).expect("others have the log").applied().await, Some(9));
@@ -492,27 +492,27 @@ fn old_entries_are_read_from_their_segments() {
 }
 
 #[test]
-fn an_entry_out_of_order_is_refused_and_leaves_nothing() {
+fn an_entry_out_of_order_is_rejected_and_leaves_nothing() {
     run(async {
         let world = World::new(1);
         let (store, mut group) = with_entries(&world, 3).await;
         let before = store.metrics().log_records;
-        let refused = group.append_all(vec![entry(1, 7, b"gap")]).await;
-        assert!(refused.await.is_err(), "nobody says that it is durable");
+        let rejected = group.append_all(vec![entry(1, 7, b"gap")]).await;
+        assert!(rejected.await.is_err(), "nobody says that it is durable");
         group.append_durably(3, b"in order").await;
         assert_eq!(store.metrics().log_records, before + 1);
     });
 }
 
 #[test]
-fn a_folder_is_used_by_one_store_at_a_time() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn a_dir_is_used_by_one_store_at_a_time() {
+    let dir = tempfile::tempdir().expect("a directory");
     let small = Options { cache_bytes: 1 << 20, ..options() };
-    let store = Store::open(folder.path(), small).expect("it opens");
-    let refused = Store::open(folder.path(), small).err();
-    assert!(matches!(&refused, Some(Error::Locked(path)) if *path == folder.path().display().to_string()));
+    let store = Store::open(dir.path(), small).expect("it opens");
+    let rejected = Store::open(dir.path(), small).err();
+    assert!(matches!(&rejected, Some(Error::Locked(path)) if *path == dir.path().display().to_string()));
     drop(store);
-    Store::open(folder.path(), small).expect("it opens again").close().expect("it closes");
+    Store::open(dir.path(), small).expect("it opens again").close().expect("it closes");
 
     let world = World::new(1);
     let store = world.open().expect("it opens");

@@ -34,12 +34,12 @@ fn a_power_cut_at_any_point_loses_nothing_that_was_acknowledged() {
     let seeds = only.map_or(0..cuts.div_ceil(CUTS_PER_SEED), |seed| seed..seed + 1);
     let mut seen = Seen::default();
     for seed in seeds {
-        let mut story = Story::new(seed);
+        let mut scenario = Scenario::new(seed);
         for _ in 0..CUTS_PER_SEED {
-            run(story.live_and_die());
+            run(scenario.live_and_die());
         }
-        run(story.verify_and_replay());
-        seen.add(&story.seen);
+        run(scenario.verify_and_replay());
+        seen.add(&scenario.seen);
     }
     println!("{seen:?}");
     if only.is_none() {
@@ -193,7 +193,7 @@ impl GroupModel {
     }
 }
 
-struct Story {
+struct Scenario {
     seed: u64,
     random: StdRng,
     world: Option<World>,
@@ -201,11 +201,11 @@ struct Story {
     seen: Seen,
 }
 
-impl Story {
-    fn new(seed: u64) -> Story {
+impl Scenario {
+    fn new(seed: u64) -> Scenario {
         let models = (0..GROUPS).map(|_| GroupModel::default()).collect();
         let random = StdRng::seed_from_u64(seed);
-        Story { seed, random, world: Some(World::new(seed)), models, seen: Seen::default() }
+        Scenario { seed, random, world: Some(World::new(seed)), models, seen: Seen::default() }
     }
 
     /// One life of the node, from the last power cut to the next.

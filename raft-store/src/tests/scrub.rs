@@ -53,7 +53,7 @@ fn lose(world: &World, index: u64, row: u32) {
     world.table.write(&[(keys::user(&row_key(index, row)), None)]).expect("it is gone");
 }
 
-fn refused(opened: Result<Store, Error>) -> String {
+fn rejected(opened: Result<Store, Error>) -> String {
     match opened.err() {
         Some(error @ Error::RowsLost(_)) => error.to_string(),
         other => panic!("{other:?}, and rows are lost"),
@@ -67,7 +67,7 @@ fn a_small_table_that_lost_a_row_does_not_open() {
         drop(world.open().expect("it is whole"));
         lose(&world, 0, 70);
         assert_eq!(
-            refused(world.open()),
+            rejected(world.open()),
             "the tables hold other rows than were written: 100 were written, and 99 are there"
         );
     });
@@ -79,7 +79,7 @@ fn a_changed_row_is_a_lost_one() {
         let world = with_rows(100).await;
         world.table.write(&[(keys::user(&row_key(0, 7)), Some("other".into()))]).expect("it changes");
         assert_eq!(
-            refused(world.open()),
+            rejected(world.open()),
             "the tables hold other rows than were written: some of 100 have changed"
         );
     });
@@ -128,8 +128,8 @@ fn a_table_that_changes_while_it_is_looked_at_is_whole() {
 
 /// The last checkpoint is in a file of its own, and would be all that is left.
 #[test]
-fn an_emptied_table_behind_an_interrupted_checkpoint_is_refused() {
-    let mut refusals = 0;
+fn an_emptied_table_behind_an_interrupted_checkpoint_is_rejected() {
+    let mut rejections = 0;
     for operations in 1..60 {
         run(async {
             let world = World::new(operations);
@@ -158,10 +158,10 @@ fn an_emptied_table_behind_an_interrupted_checkpoint_is_refused() {
                     let expected = folded(3, vec![&b"payload"[..]; applied]);
                     assert_eq!(rows(&store, 3), expected, "cut at operation {operations}");
                 }
-                Err(Error::RowsLost(_)) => refusals += 1,
+                Err(Error::RowsLost(_)) => rejections += 1,
                 Err(other) => panic!("{other}"),
             }
         });
     }
-    assert!(refusals > 10, "{refusals} refusals");
+    assert!(rejections > 10, "{rejections} rejections");
 }

@@ -209,7 +209,7 @@ fn damage_on_the_way_is_noticed_before_anything_is_installed() {
 }
 
 #[test]
-fn rows_of_another_group_are_refused() {
+fn rows_of_another_group_are_rejected() {
     run(async {
         let (leader, _) = applied(&World::new(1), &payloads("new", 5)).await;
         let mut other = Group::open(&leader, 4).expect("a group");
@@ -267,7 +267,7 @@ fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
 }
 
 #[test]
-fn a_group_that_lost_its_rows_is_refused() {
+fn a_group_that_lost_its_rows_is_rejected() {
     run(async {
         let world = World::new(1);
         {
@@ -307,9 +307,9 @@ fn encrypted_stores_exchange_a_group_and_their_files_show_nothing_of_it() {
             key: key.map(|key| crate::Key([key; 32])),
             ..super::support::options()
         };
-        let shows = |world: &World, folder: &str| {
-            world.disk.list(folder).unwrap().iter().any(|name| {
-                let file = world.disk.open(&format!("{folder}/{name}")).unwrap();
+        let shows = |world: &World, dir: &str| {
+            world.disk.list(dir).unwrap().iter().any(|name| {
+                let file = world.disk.open(&format!("{dir}/{name}")).unwrap();
                 let mut content = vec![0; file.bytes().unwrap() as usize];
                 file.read_at(0, &mut content).unwrap();
                 content.windows(6).any(|part| part == b"SECRET")

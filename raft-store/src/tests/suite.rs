@@ -16,10 +16,10 @@ impl StoreBuilder<Types, LogStore, StateMachine, (Store, tempfile::TempDir)> for
     async fn build(
         &self,
     ) -> Result<((Store, tempfile::TempDir), LogStore, StateMachine), StorageError<Types>> {
-        let folder = tempfile::tempdir().expect("a folder");
-        let store = Store::open(folder.path(), options()).expect("it opens");
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = Store::open(dir.path(), options()).expect("it opens");
         let (log, state) = store.group(7, Arc::new(TestMachine)).expect("a group");
-        Ok(((store, folder), log, state))
+        Ok(((store, dir), log, state))
     }
 }
 

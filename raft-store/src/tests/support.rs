@@ -35,7 +35,7 @@ pub(crate) fn options() -> Options {
             segments_min: 3,
         },
         checkpoint: CheckpointOptions {
-            overlay_bytes_max: 64 << 20,
+            memtable_bytes_max: 64 << 20,
             every: Duration::from_secs(3600),
             tables_merged: 3,
             sorted_bytes_max: u64::MAX,
@@ -269,8 +269,8 @@ pub(crate) fn rows(store: &Store, group: u64) -> Model {
     rows.map(|(key, value)| (key, value.to_bytes())).collect()
 }
 
-/// Runs a test's story.
-pub(crate) fn run<T>(story: impl Future<Output = T>) -> T {
+/// Runs a test's scenario.
+pub(crate) fn run<T>(scenario: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    runtime.expect("a runtime").block_on(story)
+    runtime.expect("a runtime").block_on(scenario)
 }

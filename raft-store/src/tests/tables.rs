@@ -72,18 +72,18 @@ async fn new_rows_leave_no_trace(store: &Store) {
     let tables = store.tables();
     let one = || Value::Bytes(Bytes::from_static(b"1"));
     told.apply(move |batch| batch.put_new(b"k".to_vec(), one())).await;
-    assert!(tables.overlay_bytes() > 0);
+    assert!(tables.memtable_bytes() > 0);
     told.apply(|batch| batch.delete(b"k".to_vec())).await;
-    assert_eq!(tables.overlay_bytes(), 0);
+    assert_eq!(tables.memtable_bytes(), 0);
     told.apply(move |batch| batch.put_new(b"k".to_vec(), one())).await;
     tables.checkpoint().expect("it is made");
     // From here on it must be said that the row is gone.
     told.apply(|batch| batch.delete(b"k".to_vec())).await;
     told.apply(move |batch| batch.put_new(b"k".to_vec(), one())).await;
     told.apply(|batch| batch.delete(b"k".to_vec())).await;
-    assert!(tables.get(b"k").is_none() && tables.overlay_bytes() > 0);
+    assert!(tables.get(b"k").is_none() && tables.memtable_bytes() > 0);
     tables.checkpoint().expect("it is made");
-    assert!(tables.get(b"k").is_none() && tables.overlay_bytes() == 0);
+    assert!(tables.get(b"k").is_none() && tables.memtable_bytes() == 0);
 }
 
 #[test]
@@ -188,8 +188,8 @@ fn scans_read_like_a_sorted_map_over_rows_in_memory() {
 fn scans_read_like_a_sorted_map_over_sled() {
     run(async {
         for seed in 0..8 {
-            let folder = tempfile::tempdir().expect("a folder");
-            let store = Store::open(folder.path(), options_to_settle()).expect("it opens");
+            let dir = tempfile::tempdir().expect("a directory");
+            let store = Store::open(dir.path(), options_to_settle()).expect("it opens");
             reads_like_a_sorted_map(seed, &store).await;
         }
     });
@@ -276,16 +276,16 @@ fn a_deferred_value_is_encoded_by_a_checkpoint_and_not_before() {
         assert_eq!(encoded.load(Ordering::Relaxed), 1, "the row that was gone is never encoded");
         assert!(matches!(tables.get(b"long"), Some(Value::Bytes(bytes)) if bytes == "long-lived"));
         assert!(tables.get(b"short").is_none());
-        assert_eq!((store.metrics().checkpoints, store.metrics().overlay_bytes), (1, 0));
+        assert_eq!((store.metrics().checkpoints, store.metrics().memtable_bytes), (1, 0));
     });
 }
 
 #[test]
-fn a_large_overlay_is_moved_without_being_asked_for() {
+fn a_large_memtable_is_moved_without_being_asked_for() {
     run(async {
         let world = World::new(1);
         let mut options = options();
-        options.checkpoint.overlay_bytes_max = 100_000;
+        options.checkpoint.memtable_bytes_max = 100_000;
         let store = world.open_with(options).expect("it opens");
         let mut told = Told::open(&store);
         for number in 0..500u32 {
@@ -295,7 +295,7 @@ fn a_large_overlay_is_moved_without_being_asked_for() {
             .await;
         }
         assert!(store.metrics().checkpoints >= 3, "{:?}", store.metrics());
-        assert!(store.metrics().overlay_bytes < 500_000, "{:?}", store.metrics());
+        assert!(store.metrics().memtable_bytes < 500_000, "{:?}", store.metrics());
         assert_eq!(store.tables().scan(vec![0], vec![1]).count(), 500);
     });
 }
@@ -305,7 +305,7 @@ fn what_a_start_has_applied_is_moved_before_the_next_start() {
     run(async {
         let world = World::new(1);
         let mut options = options();
-        options.checkpoint.overlay_bytes_max = 100_000;
+        options.checkpoint.memtable_bytes_max = 100_000;
         let store = world.open_with(options).expect("it opens");
         let mut told = Told::open(&store);
         for number in 0..10u32 {
@@ -322,15 +322,15 @@ fn what_a_start_has_applied_is_moved_before_the_next_start() {
             }
         };
         tokio::time::timeout(Duration::from_secs(60), moved).await.expect("a checkpoint");
-        assert_eq!(store.metrics().overlay_bytes, 0);
+        assert_eq!(store.metrics().memtable_bytes, 0);
     });
 }
 
 #[test]
 fn a_batch_is_seen_as_a_whole_while_checkpoints_are_made() {
     run(async {
-        let folder = tempfile::tempdir().expect("a folder");
-        let store = Store::open(folder.path(), options()).expect("it opens");
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = Store::open(dir.path(), options()).expect("it opens");
         let mut told = Told::open(&store);
         let keys: Vec<Vec<u8>> = (0..20u8).map(|number| vec![b'k', number * 10]).collect();
         let all = keys.clone();
@@ -550,11 +550,11 @@ fn a_power_cut_anywhere_in_a_checkpoint_leaves_rows_of_one_index() {
 #[test]
 fn sled_and_the_log_together_lead_to_the_same_rows_after_a_kill() {
     run(async {
-        let (folder, options) = (tempfile::tempdir().expect("a folder"), options_to_settle);
+        let (dir, options) = (tempfile::tempdir().expect("a directory"), options_to_settle);
         let payloads: Vec<Vec<u8>> =
             (0..200u32).map(|index| vec![index as u8; 1 + index as usize * 300]).collect();
         {
-            let store = Store::open(folder.path(), options()).expect("it opens");
+            let store = Store::open(dir.path(), options()).expect("it opens");
             let mut group = Group::open(&store, 3).expect("a group");
             for (index, payload) in payloads.iter().enumerate() {
                 group.append_durably(index as u64, payload).await;
@@ -563,7 +563,7 @@ fn sled_and_the_log_together_lead_to_the_same_rows_after_a_kill() {
             store.tables().checkpoint().expect("it is made");
             group.apply(120, 180).await.expect("it applies");
         }
-        let store = Store::open(folder.path(), options()).expect("it opens");
+        let store = Store::open(dir.path(), options()).expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
         assert_eq!(group.applied().await, Some(119));
         let found = group.read(0, 200).await;
@@ -573,7 +573,7 @@ fn sled_and_the_log_together_lead_to_the_same_rows_after_a_kill() {
         assert_eq!(rows(&store, 3), expected);
         store.close().expect("it closes");
         drop((group, store));
-        let store = Store::open(folder.path(), options()).expect("it opens");
+        let store = Store::open(dir.path(), options()).expect("it opens");
         let (_, mut state) = store.group(3, Arc::new(TestMachine)).expect("a group");
         assert_eq!(state.applied_state().await.expect("known").0.map(|id| id.index), Some(199));
         assert_eq!(rows(&store, 3), expected);
@@ -582,8 +582,8 @@ fn sled_and_the_log_together_lead_to_the_same_rows_after_a_kill() {
 
 #[test]
 fn both_tables_agree() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let sled = SledTable::open(folder.path(), 1 << 20, true).expect("it opens");
+    let dir = tempfile::tempdir().expect("a directory");
+    let sled = SledTable::open(dir.path(), 1 << 20, true).expect("it opens");
     let memory = World::new(1).table;
     let mut random = StdRng::seed_from_u64(7);
     let mut model: BTreeMap<Vec<u8>, Bytes> = BTreeMap::new();

@@ -30,7 +30,7 @@ fn a_sync_that_does_not_return_is_known() {
         world.disk.hang(true);
         let durable = group.append(1, b"waits").await;
         let waits = store.waits();
-        let is_sync = |what: &str| what == "a sync in the folder log";
+        let is_sync = |what: &str| what == "a sync in the directory log";
         while !waits.longest().is_some_and(|wait| is_sync(&wait.what)) {
             tokio::time::sleep(PAUSE).await;
         }
@@ -86,8 +86,8 @@ impl Disk for Brittle<SimDisk> {
         self.inner.describe()
     }
 
-    fn create_folder(&self, folder: &str) -> io::Result<()> {
-        self.inner.create_folder(folder)
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        self.inner.create_dir(dir)
     }
 
     /// Only whoever makes a segment or a table opens a file once the store is open.
@@ -95,8 +95,8 @@ impl Disk for Brittle<SimDisk> {
         self.touch().open(name)
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.inner.list(folder)
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        self.inner.list(dir)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -107,8 +107,8 @@ impl Disk for Brittle<SimDisk> {
         self.inner.rename(from, to)
     }
 
-    fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        self.inner.sync_folder(folder)
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        self.inner.sync_dir(dir)
     }
 
     fn lock(&self, name: &str) -> io::Result<Lock> {

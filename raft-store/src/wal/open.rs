@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{
     Recovered, Shared, Wal, WalOptions,
     record::{self, Kind, NO_GROUP, SECTOR_BYTES},
-    segment::{self, FOLDER, Place, Segment},
+    segment::{self, DIR, Place, Segment},
     spare::{self, Spares},
     writer::Writer,
 };
@@ -23,10 +23,10 @@ pub(crate) fn open(
     options: WalOptions,
     may_lack_end: bool,
 ) -> Result<(Wal, BTreeMap<u64, Recovered>), Error> {
-    disk.create_folder(FOLDER).map_err(Error::io(FOLDER))?;
-    let names = disk.list(FOLDER).map_err(Error::io(FOLDER))?;
+    disk.create_dir(DIR).map_err(Error::io(DIR))?;
+    let names = disk.list(DIR).map_err(Error::io(DIR))?;
     for unfinished in names.iter().filter(|name| segment::is_unfinished(name)) {
-        let path = format!("{FOLDER}/{unfinished}");
+        let path = format!("{DIR}/{unfinished}");
         disk.remove(&path).map_err(Error::io(path))?;
     }
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
@@ -175,7 +175,7 @@ impl Reading<'_> {
     /// Whether this is the last segment, and nothing was ever written to it. Then the one before it may
     /// have a torn end: the next is only begun when it has none.
     fn is_untouched(&self, number: u64) -> Result<bool, Error> {
-        let later = self.disk.list(FOLDER).map_err(Error::io(FOLDER))?;
+        let later = self.disk.list(DIR).map_err(Error::io(DIR))?;
         if later.iter().filter_map(|name| segment::number(name)).any(|other| other > number) {
             return Ok(false);
         }

@@ -45,7 +45,7 @@ impl Waiting {
     }
 
     /// Tells all that their records will not be durable.
-    pub(crate) fn fail(&mut self, why: &Refusal) {
+    pub(crate) fn fail(&mut self, why: &Rejection) {
         for waiter in self.waiters.drain(..) {
             (waiter.done)(Err(why.error()));
         }
@@ -55,18 +55,18 @@ impl Waiting {
 
 /// Why the log takes nothing more.
 #[derive(Clone, Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct Rejection {
     pub(crate) kind: io::ErrorKind,
     pub(crate) why: String,
 }
 
-impl Refusal {
-    pub(crate) fn closed() -> Refusal {
-        Refusal { kind: io::ErrorKind::Other, why: "it is closed".to_owned() }
+impl Rejection {
+    pub(crate) fn closed() -> Rejection {
+        Rejection { kind: io::ErrorKind::Other, why: "it is closed".to_owned() }
     }
 
-    pub(crate) fn writer_died() -> Refusal {
-        Refusal { kind: io::ErrorKind::Other, why: "the log's writer died of a panic".to_owned() }
+    pub(crate) fn writer_died() -> Rejection {
+        Rejection { kind: io::ErrorKind::Other, why: "the log's writer died of a panic".to_owned() }
     }
 
     fn error(&self) -> io::Error {
@@ -74,9 +74,9 @@ impl Refusal {
     }
 }
 
-impl From<&io::Error> for Refusal {
-    fn from(error: &io::Error) -> Refusal {
-        Refusal { kind: error.kind(), why: error.to_string() }
+impl From<&io::Error> for Rejection {
+    fn from(error: &io::Error) -> Rejection {
+        Rejection { kind: error.kind(), why: error.to_string() }
     }
 }
 
@@ -98,7 +98,7 @@ struct Inbox {
     writer_wants_bytes: usize,
     closing: bool,
     /// Set for ever when a write or sync failed, or the log is closed.
-    refuses: Option<Refusal>,
+    rejects: Option<Rejection>,
 }
 
 impl Queue {
@@ -132,7 +132,7 @@ impl Queue {
     /// Takes what waits, in exchange for an empty buffer; false when the log is being closed and all is
     /// written. After a large write it waits a moment for as much again, because those who were just
     /// told are about to come back.
-    pub(crate) fn take(&self, into: &mut Waiting, wanted_bytes: usize, patience: Duration) -> bool {
+    pub(crate) fn take(&self, into: &mut Waiting, wanted_bytes: usize, timeout: Duration) -> bool {
         let mut state = self.lock();
         state.writer_wants_bytes = 0;
         while state.waiting.records.is_empty() && state.waiting.waiters.is_empty() {
@@ -142,7 +142,7 @@ impl Queue {
             state.writer_sleeps = true;
             state = self.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         while state.waiting.records.len() < wanted_bytes && !state.closing {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -160,11 +160,11 @@ impl Queue {
         true
     }
 
-    /// Refuses everything from now on, and what waits already.
-    pub(crate) fn refuse(&self, why: &Refusal) {
+    /// Rejects everything from now on, and what waits already.
+    pub(crate) fn reject(&self, why: &Rejection) {
         let mut waiting = {
             let mut state = self.lock();
-            state.refuses.get_or_insert_with(|| why.clone());
+            state.rejects.get_or_insert_with(|| why.clone());
             self.is_full.store(false, Ordering::Release);
             std::mem::take(&mut state.waiting)
         };
@@ -187,11 +187,11 @@ impl Queue {
     pub(crate) fn rests(&self) -> bool {
         let state = self.lock();
         let is_idle = state.writer_sleeps && state.waiting.records.is_empty();
-        is_idle || state.closing || state.refuses.is_some()
+        is_idle || state.closing || state.rejects.is_some()
     }
 
-    pub(crate) fn refuses(&self) -> Option<Refusal> {
-        self.lock().refuses.clone()
+    pub(crate) fn rejects(&self) -> Option<Rejection> {
+        self.lock().rejects.clone()
     }
 }
 
@@ -216,11 +216,11 @@ impl Batch<'_> {
 
     /// Leaves the records with the writer.
     pub(crate) fn submit(mut self, done: Option<Done>) {
-        let refusal = match &self.state.refuses {
+        let rejection = match &self.state.rejects {
             Some(why) => Some(why.clone()),
-            None => self.state.closing.then(Refusal::closed),
+            None => self.state.closing.then(Rejection::closed),
         };
-        if let Some(why) = refusal {
+        if let Some(why) = rejection {
             drop(self);
             if let Some(done) = done {
                 done(Err(why.error()));

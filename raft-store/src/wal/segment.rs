@@ -4,10 +4,10 @@ use std::{io, sync::Arc};
 
 use crate::{
     disk::{Disk, DiskFile, SYNC_EVERY_BYTES},
-    planted::{self, Bug},
+    mutant::{self, Bug},
 };
 
-pub(crate) const FOLDER: &str = "log";
+pub(crate) const DIR: &str = "log";
 const MAGIC: &[u8; 8] = b"EVERLOG1";
 /// One page, so that records begin on one.
 pub(crate) const HEADER_BYTES: u64 = 4096;
@@ -37,7 +37,7 @@ impl Place {
 }
 
 pub(crate) fn path(number: u64) -> String {
-    format!("{FOLDER}/{NAME_PREFIX}{number:016}")
+    format!("{DIR}/{NAME_PREFIX}{number:016}")
 }
 
 /// The number of a segment with this file name.
@@ -52,7 +52,7 @@ pub(crate) fn is_unfinished(name: &str) -> bool {
 
 /// Makes a segment with all its blocks written. It gets its name only when it is whole.
 pub(crate) fn create(disk: &dyn Disk, number: u64, bytes: u64) -> io::Result<Segment> {
-    let unfinished = format!("{FOLDER}/{UNFINISHED_PREFIX}{number:016}");
+    let unfinished = format!("{DIR}/{UNFINISHED_PREFIX}{number:016}");
     let made = fill(disk, &unfinished, number, bytes);
     if made.is_err() {
         // Whatever it took is given back, above all when the disk is full.
@@ -60,8 +60,8 @@ pub(crate) fn create(disk: &dyn Disk, number: u64, bytes: u64) -> io::Result<Seg
     }
     let file = made?;
     disk.rename(&unfinished, &path(number))?;
-    if !planted::is(Bug::NoFolderSync) {
-        disk.sync_folder(FOLDER)?;
+    if !mutant::is(Bug::NoDirSync) {
+        disk.sync_dir(DIR)?;
     }
     Ok(Segment { number, file, bytes })
 }

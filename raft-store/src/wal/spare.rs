@@ -140,7 +140,7 @@ impl Spares {
     }
 
     /// Who waits for room waits no longer, and nobody will again.
-    pub(crate) fn lose_patience(&self) {
+    pub(crate) fn lose_timeout(&self) {
         let mut state = self.lock();
         state.is_patient = false;
         if let Some(why) = state.short.clone() {

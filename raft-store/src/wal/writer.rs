@@ -10,18 +10,18 @@ use std::{
 
 use super::{
     SMALL_SEGMENT_BYTES, Shared,
-    queue::{Refusal, Waiting},
+    queue::{Rejection, Waiting},
     record::{self, Head, Kind, NO_GROUP},
     segment::{self, Place, Segment},
 };
-use crate::planted::{self, Bug};
+use crate::mutant::{self, Bug};
 
 /// How long the writer waits at most for those who were just told to come back.
-const PATIENCE_MAX: Duration = Duration::from_micros(300);
+const TIMEOUT_MAX: Duration = Duration::from_micros(300);
 /// And not longer than this part of the last sync.
-const PATIENCE_PART: u32 = 4;
+const TIMEOUT_PART: u32 = 4;
 /// Below so many records at once nobody is worth waiting for.
-const PATIENCE_RECORDS_MIN: u64 = 8;
+const TIMEOUT_RECORDS_MIN: u64 = 8;
 
 /// Where a group stands. Every segment begins with it, so that older segments can go.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ struct Closing(Arc<Shared>);
 impl Drop for Closing {
     fn drop(&mut self) {
         let died = thread::panicking();
-        self.0.queue.refuse(&if died { Refusal::writer_died() } else { Refusal::closed() });
+        self.0.queue.reject(&if died { Rejection::writer_died() } else { Rejection::closed() });
         self.0.spares.close();
     }
 }
@@ -72,9 +72,9 @@ impl Writer {
         let _closing = Closing(self.shared.clone());
         let mut waiting = Waiting::default();
         let mut wanted_bytes = 0;
-        let mut patience = Duration::ZERO;
-        while self.shared.queue.take(&mut waiting, wanted_bytes, patience) {
-            if let Some(why) = self.shared.queue.refuses() {
+        let mut timeout = Duration::ZERO;
+        while self.shared.queue.take(&mut waiting, wanted_bytes, timeout) {
+            if let Some(why) = self.shared.queue.rejects() {
                 waiting.fail(&why);
                 continue;
             }
@@ -88,14 +88,14 @@ impl Writer {
                 Ok((segment, base)) => tell(&mut waiting, segment, base),
                 Err(error) => {
                     tracing::error!(%error, "the log cannot be written; it takes nothing more");
-                    let why = Refusal::from(&error);
-                    self.shared.queue.refuse(&why);
+                    let why = Rejection::from(&error);
+                    self.shared.queue.reject(&why);
                     waiting.fail(&why);
                 }
             }
-            let is_crowd = waiting.count >= PATIENCE_RECORDS_MIN;
+            let is_crowd = waiting.count >= TIMEOUT_RECORDS_MIN;
             wanted_bytes = if is_crowd { waiting.records.len() / 4 * 3 } else { 0 };
-            patience = PATIENCE_MAX.min(began.elapsed() / PATIENCE_PART);
+            timeout = TIMEOUT_MAX.min(began.elapsed() / TIMEOUT_PART);
             waiting.clear();
         }
     }
@@ -115,7 +115,7 @@ impl Writer {
         };
         self.seal(&mut waiting.records, batch, base)?;
         segment.file.write_at(base, &waiting.records)?;
-        if planted::is(Bug::EarlyAck) {
+        if mutant::is(Bug::EarlyAck) {
             tell(waiting, segment.number, base);
         }
         self.sync(&segment)?;
@@ -185,7 +185,7 @@ impl Writer {
         };
         for (&group, standing) in &mut self.standing {
             put(group, Kind::Begin, 0, &[], standing.chain);
-            if let Some(vote) = standing.vote.as_ref().filter(|_| !planted::is(Bug::ForgottenVote)) {
+            if let Some(vote) = standing.vote.as_ref().filter(|_| !mutant::is(Bug::ForgottenVote)) {
                 standing.chain = put(group, Kind::Vote, 0, vote, standing.chain);
             }
             if let Some((index, body)) = &standing.purged {
@@ -202,7 +202,7 @@ impl Writer {
     /// The sync that everything rests on. A planted bug leaves it out, and the power-cut test must notice.
     fn sync(&self, segment: &Segment) -> io::Result<()> {
         self.shared.metrics.syncs.fetch_add(1, Ordering::Relaxed);
-        if planted::is(Bug::NoSync) {
+        if mutant::is(Bug::NoSync) {
             return Ok(());
         }
         segment.file.sync_data()

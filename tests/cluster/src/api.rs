@@ -2,7 +2,7 @@
 //!
 //! A client knows all nodes and asks another one when a node gives no answer. It repeats a write with the same
 //! request id until it has a promise, as the official clients do; an answer that is neither a promise
-//! nor a refusal for good leaves the outcome unknown until a repetition is acknowledged.
+//! nor a rejection for good leaves the outcome unknown until a repetition is acknowledged.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use tonic::{
 };
 
 pub const NAMESPACE: &str = "default";
-/// How long a single call waits. A process that was stopped answers nothing and refuses nothing.
+/// How long a single call waits. A process that was stopped answers nothing and rejects nothing.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -53,7 +53,7 @@ pub struct Api {
 #[derive(Debug)]
 pub enum Answer<T> {
     Done(T),
-    Refused(Status),
+    Rejected(Status),
     /// How often it was tried, and what the last try ended with.
     Unknown(usize, Status),
 }
@@ -127,10 +127,10 @@ impl Api {
             };
             tries += 1;
             self.note(&status);
-            // A refusal after silence may be the echo of a first call that succeeded.
+            // A rejection after silence may be the echo of a first call that succeeded.
             match is_final(status.code()) {
                 true if may_have_happened => return Answer::Unknown(tries, status),
-                true => return Answer::Refused(status),
+                true => return Answer::Rejected(status),
                 false => may_have_happened |= status.code() != Code::ResourceExhausted,
             }
             if Instant::now() >= deadline {
@@ -148,7 +148,7 @@ impl Api {
     {
         match self.persist(first, deadline, call).await {
             Answer::Done(value) => Ok(value),
-            Answer::Refused(status) => Err(status).context("a reading was refused"),
+            Answer::Rejected(status) => Err(status).context("a reading was rejected"),
             Answer::Unknown(tries, status) => {
                 anyhow::bail!("no answer to a reading in {tries} tries: {status}")
             }

@@ -1,7 +1,7 @@
 //! The judge: compares what was promised with what is there.
 //!
 //! It sees only values, so it can be tested without a cluster: for every invariant there is a trace
-//! that keeps it and one that breaks it. A checker that has never refused anything proves nothing.
+//! that keeps it and one that breaks it. A checker that has never rejected anything proves nothing.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -43,7 +43,7 @@ pub struct Listed {
 pub struct Violation {
     pub invariant: &'static str,
     pub workflow_id: String,
-    pub story: String,
+    pub scenario: String,
 }
 
 /// An invariant: what it promises, and who checks it.
@@ -65,7 +65,7 @@ const INVARIANTS: &[Invariant] = &[
         name: "a write of unknown outcome happened at most once",
         check: promises::unknown_at_most_once,
     },
-    Invariant { name: "a refused write did not happen", check: promises::refused_is_absent },
+    Invariant { name: "a rejected write did not happen", check: promises::rejected_is_absent },
     Invariant { name: "every write in a history was asked for", check: promises::nothing_unasked },
     Invariant { name: "event ids are dense from 1", check: shape::dense },
     Invariant {
@@ -98,11 +98,11 @@ struct Complaints {
 }
 
 impl Complaints {
-    fn add(&mut self, workflow_id: &str, story: impl Into<String>) {
+    fn add(&mut self, workflow_id: &str, scenario: impl Into<String>) {
         self.found.push(Violation {
             invariant: self.invariant,
             workflow_id: workflow_id.to_owned(),
-            story: story.into(),
+            scenario: scenario.into(),
         });
     }
 }
@@ -116,6 +116,6 @@ impl Evidence {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}: {}", self.invariant, self.workflow_id, self.story)
+        write!(f, "{}: {}: {}", self.invariant, self.workflow_id, self.scenario)
     }
 }

@@ -29,12 +29,12 @@ const READY_LIMIT: Duration = Duration::from_secs(60);
 const SPREAD_LIMIT: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Three nodes and the folder they live in. Dropped, the processes are gone; the folder with the logs goes
+/// Three nodes and the directory they live in. Dropped, the processes are gone; the directory with the logs goes
 /// with them only if the test says that it passed.
 #[derive(Debug)]
 pub struct Cluster {
     pub nodes: Vec<Node>,
-    folder: Option<TempDir>,
+    dir: Option<TempDir>,
 }
 
 impl Cluster {
@@ -95,8 +95,8 @@ impl Cluster {
     pub async fn start_on_sick_machines(settings: &[&str]) -> Result<Option<Self>> {
         let members = addresses()?;
         let mut cluster = Self::prepare(&members, |_| members.clone(), settings)?;
-        let folder = cluster.folder.as_ref().context("no folder")?.path();
-        let (source, library) = (folder.join("machine.c"), folder.join("machine.so"));
+        let dir = cluster.dir.as_ref().context("no directory")?.path();
+        let (source, library) = (dir.join("machine.c"), dir.join("machine.so"));
         std::fs::write(&source, include_str!("cluster/machine.c"))?;
         let mut compile = std::process::Command::new("cc");
         compile.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).arg("-ldl");
@@ -118,13 +118,13 @@ impl Cluster {
         settings: &[&str],
     ) -> Result<Self> {
         let binary = binary()?;
-        let folder = TempDir::with_prefix("everlog-cluster-")?;
+        let dir = TempDir::with_prefix("everlog-cluster-")?;
         let mut nodes = Vec::new();
         for (addresses, id) in members.iter().zip(1..) {
-            let folder = folder.path().join(format!("node-{id}"));
-            nodes.push(Node::new(id, addresses, &binary, folder, &seen_from(id), settings)?);
+            let dir = dir.path().join(format!("node-{id}"));
+            nodes.push(Node::new(id, addresses, &binary, dir, &seen_from(id), settings)?);
         }
-        Ok(Self { nodes, folder: Some(folder) })
+        Ok(Self { nodes, dir: Some(dir) })
     }
 
     async fn launch(&mut self) -> Result<()> {
@@ -138,13 +138,13 @@ impl Cluster {
     /// Adds a machine whose node joins the running ones when it is started. Returns its place among the nodes.
     pub fn add_machine(&mut self, settings: &[&str]) -> Result<usize> {
         let id = self.nodes.len() + 1;
-        let folder = self.folder.as_ref().context("no folder")?.path().join(format!("node-{id}"));
-        self.nodes.push(Node::new(id, &addresses()?[0], &binary()?, folder, &[], settings)?);
+        let dir = self.dir.as_ref().context("no directory")?.path().join(format!("node-{id}"));
+        self.nodes.push(Node::new(id, &addresses()?[0], &binary()?, dir, &[], settings)?);
         self.let_join(id);
         Ok(id)
     }
 
-    /// From its next start on, a node with an empty folder joins the nodes that run now.
+    /// From its next start on, a node with an empty directory joins the nodes that run now.
     pub fn let_join(&mut self, id: usize) {
         let join = self.running().map(|node| format!("--join={}", node.addresses.peer)).collect();
         self.node(id).arguments = join;
@@ -240,8 +240,8 @@ impl Cluster {
         for node in &mut self.nodes {
             node.kill();
         }
-        if let Some(folder) = self.folder.take() {
-            folder.close()?;
+        if let Some(dir) = self.dir.take() {
+            dir.close()?;
         }
         Ok(())
     }
@@ -280,8 +280,8 @@ impl Drop for Cluster {
         for node in &mut self.nodes {
             node.kill();
         }
-        if let Some(folder) = self.folder.take() {
-            println!("the logs stay in {}", folder.keep().display());
+        if let Some(dir) = self.dir.take() {
+            println!("the logs stay in {}", dir.keep().display());
         }
     }
 }

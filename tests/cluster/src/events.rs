@@ -62,7 +62,7 @@ pub struct Consumers {
     api: Api,
     arguments: Vec<String>,
     file: PathBuf,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
     stop: watch::Sender<bool>,
     killer: JoinHandle<Result<usize>>,
     streamer: JoinHandle<Result<Vec<Event>>>,
@@ -73,12 +73,12 @@ impl Consumers {
         let addresses: Vec<&str> = cluster.nodes.iter().map(|node| &*node.addresses.api).collect();
         let address = format!("--address={}", addresses.join(","));
         everlog(&["events", "enable", &address]).await?;
-        let (folder, api, (stop, stopping)) = (tempfile::tempdir()?, cluster.api()?, watch::channel(false));
-        let file = folder.path().join("events.jsonl");
+        let (dir, api, (stop, stopping)) = (tempfile::tempdir()?, cluster.api()?, watch::channel(false));
+        let file = dir.path().join("events.jsonl");
         let arguments = vec!["events".to_owned(), address, format!("--file={}", file.display())];
         let killer = tokio::spawn(keep_killing(arguments.clone(), file.clone(), stopping.clone()));
         let streamer = tokio::spawn(keep_streaming(api.clone(), stopping));
-        Ok(Consumers { api, arguments, file, _folder: folder, stop, killer, streamer })
+        Ok(Consumers { api, arguments, file, _dir: dir, stop, killer, streamer })
     }
 
     /// Lets both catch up, and judges. The cluster must be whole, and its workflows at rest.

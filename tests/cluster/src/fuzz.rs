@@ -4,7 +4,7 @@
 //! soon as it exists. A request is made valid by what is known of names ([`make`]) and of ids that the server
 //! gave away ([`known`]); then one to three of its fields are [twisted](twist). Calls are made in batches, and
 //! after each the cluster must be as good as new ([`health`]). Every call is kept, so that a batch that does harm
-//! can be repeated on a fresh cluster and cut down to the calls that matter ([`story`]).
+//! can be repeated on a fresh cluster and cut down to the calls that matter ([`scenario`]).
 
 use std::{
     collections::BTreeMap,
@@ -20,15 +20,15 @@ use self::{
     known::Known,
     make::Maker,
     method::Method,
-    story::{Said, Wire},
+    scenario::{Said, Wire},
 };
-use crate::{cluster::Cluster, unique::Chance};
+use crate::{cluster::Cluster, unique::Rng};
 
 pub mod health;
 pub mod known;
 pub mod make;
 pub mod method;
-pub mod story;
+pub mod scenario;
 pub mod twist;
 
 /// Calls that are under way at the same time.
@@ -37,7 +37,7 @@ const ROUNDS_PER_BATCH: usize = 20;
 /// One node is killed after so many batches, and all of them together after so many.
 const KILL_ONE_EVERY: usize = 3;
 const KILL_ALL_EVERY: usize = 6;
-/// Then a fresh cluster begins with the next seed: a story that can be repeated has an end.
+/// Then a fresh cluster begins with the next seed: a scenario that can be repeated has an end.
 const BATCHES_PER_SEED: usize = 30;
 /// Fewer calls than this share that are accepted would prove little.
 const ACCEPTED_PERCENT_MIN: usize = 10;
@@ -51,8 +51,8 @@ pub const SETTINGS: [&str; 1] = ["dynamic.\"frontend.WorkflowPauseEnabled\"=true
 #[derive(Debug, Default)]
 struct Outcomes {
     accepted: usize,
-    refused: usize,
-    /// Why the last one was refused.
+    rejected: usize,
+    /// Why the last one was rejected.
     why: String,
 }
 
@@ -65,24 +65,24 @@ struct Count {
 impl Count {
     fn note(&mut self, said: &Said) {
         let outcomes = self.methods.entry(said.method.name.clone()).or_default();
-        match &said.refusal {
+        match &said.rejection {
             None => outcomes.accepted += 1,
-            // There was no task, which is no refusal.
+            // There was no task, which is no rejection.
             Some(status)
                 if status.code() == Code::DeadlineExceeded && said.method.name.starts_with("Poll") => {}
             Some(status) => {
-                outcomes.refused += 1;
+                outcomes.rejected += 1;
                 outcomes.why = status.message().chars().take(WHY_CHARS_MAX).collect();
             }
         }
     }
 
-    /// Says what was reached, and refuses a run that reached little.
+    /// Says what was reached, and rejects a run that reached little.
     fn check(&self) -> Result<()> {
         let accepted: usize = self.methods.values().map(|outcomes| outcomes.accepted).sum();
-        let calls = accepted + self.methods.values().map(|outcomes| outcomes.refused).sum::<usize>();
-        for (name, Outcomes { accepted, refused, why }) in &self.methods {
-            println!("{name}: {accepted} accepted, {refused} refused, the last because: {why}");
+        let calls = accepted + self.methods.values().map(|outcomes| outcomes.rejected).sum::<usize>();
+        for (name, Outcomes { accepted, rejected, why }) in &self.methods {
+            println!("{name}: {accepted} accepted, {rejected} rejected, the last because: {why}");
         }
         let percent = accepted * 100 / calls.max(1);
         println!("{calls} calls in {} batches, {percent} % of them accepted", self.batches);
@@ -96,12 +96,12 @@ pub async fn run(first_seed: u64, length: Duration) -> Result<()> {
     let (until, mut count) = (Instant::now() + length, Count::default());
     let methods = method::all()?;
     for seed in first_seed.. {
-        let mut story = Vec::new();
-        if let Err(fault) = run_seed(seed, until, &methods, &mut story, &mut count).await {
-            ensure!(!story.is_empty(), "a fresh cluster is not well: {fault:#}");
+        let mut scenario = Vec::new();
+        if let Err(fault) = run_seed(seed, until, &methods, &mut scenario, &mut count).await {
+            ensure!(!scenario.is_empty(), "a fresh cluster is not well: {fault:#}");
             println!("seed {seed}: {fault:#}");
-            let calls = story.len();
-            let smallest = story::shrink(story).await?;
+            let calls = scenario.len();
+            let smallest = scenario::shrink(scenario).await?;
             for said in &smallest {
                 println!("{said}");
             }
@@ -119,12 +119,11 @@ async fn run_seed(
     seed: u64,
     until: Instant,
     methods: &[Method],
-    story: &mut Vec<Said>,
+    scenario: &mut Vec<Said>,
     count: &mut Count,
 ) -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
-    let (mut chance, mut known, mut health) =
-        (Chance::new(seed), Known::default(), Health::new(&cluster).await?);
+    let (mut rng, mut known, mut health) = (Rng::new(seed), Known::default(), Health::new(&cluster).await?);
     // What a fresh cluster does not pass says nothing about requests.
     health.check(&mut cluster).await?;
     let api = cluster.api()?;
@@ -132,17 +131,17 @@ async fn run_seed(
         for _ in 0..ROUNDS_PER_BATCH {
             let mut calls = Vec::new();
             for _ in 0..CALLS_AT_ONCE {
-                let method = method::any(methods, &mut chance);
-                let number = story.len() + calls.len();
-                let mut message = Maker::new(&mut chance, &mut known, number).request(method);
-                twist::some(&mut message, &mut chance);
-                let wire = Wire::any(&mut chance);
-                calls.push(story::say(&api, number, method.clone(), message, wire));
+                let method = method::any(methods, &mut rng);
+                let number = scenario.len() + calls.len();
+                let mut message = Maker::new(&mut rng, &mut known, number).request(method);
+                twist::some(&mut message, &mut rng);
+                let wire = Wire::any(&mut rng);
+                calls.push(scenario::say(&api, number, method.clone(), message, wire));
             }
             for said in join_all(calls).await {
                 known.learn(&said);
                 count.note(&said);
-                story.push(said);
+                scenario.push(said);
             }
         }
         count.batches += 1;
@@ -150,7 +149,7 @@ async fn run_seed(
         if batch % KILL_ALL_EVERY == 0 {
             health.kill(&mut cluster, &[1, 2, 3]).await?;
         } else if batch % KILL_ONE_EVERY == 0 {
-            health.kill(&mut cluster, &[1 + chance.below(3) as usize]).await?;
+            health.kill(&mut cluster, &[1 + rng.below(3) as usize]).await?;
         }
         if Instant::now() >= until {
             break;
@@ -160,7 +159,7 @@ async fn run_seed(
     cluster.passed()
 }
 
-/// Whether a refusal may hide a fault of the server. One of a message that cannot be read is right.
+/// Whether a rejection may hide a fault of the server. One of a message that cannot be read is right.
 fn is_suspicious(status: &Status) -> bool {
     matches!(status.code(), Code::Internal | Code::Unknown | Code::DataLoss)
         && !status.message().contains(UNREADABLE)

@@ -36,7 +36,7 @@ use crate::{
     api::Api,
     load::{Answer, Task, Workers},
     record::Recorder,
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 /// Everything that is in the mix.
@@ -118,10 +118,10 @@ async fn rounds(
     stopping: watch::Receiver<bool>,
     seed: u64,
 ) -> Result<Vec<Expected>> {
-    let mut chance = Chance::new(seed);
+    let mut rng = Rng::new(seed);
     let mut expected = Vec::new();
     while !*stopping.borrow() {
-        let round = feature.round(&client, &mut chance).await;
+        let round = feature.round(&client, &mut rng).await;
         expected.extend(round.with_context(|| format!("a round of {}", feature.name()))?);
         tokio::time::sleep(CLIENT_PAUSE).await;
     }

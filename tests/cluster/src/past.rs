@@ -1,7 +1,7 @@
 //! Answers from the past: who asks after an acknowledgement must be shown what was acknowledged.
 //!
 //! A node that was stopped or cut off may still think that it leads, and its memory is as it was. Each answer
-//! of such a node must show every write that was acknowledged before the question was sent, or be a refusal.
+//! of such a node must show every write that was acknowledged before the question was sent, or be a rejection.
 
 use anyhow::{Result, bail, ensure};
 use everlog_proto::api::{
@@ -15,11 +15,11 @@ use crate::{
     history::Run,
 };
 
-/// How often a node answered, and how often it refused to.
+/// How often a node answered, and how often it rejected to.
 #[derive(Debug, Default)]
 pub struct Tally {
     pub right: usize,
-    pub refused: usize,
+    pub rejected: usize,
 }
 
 impl Tally {
@@ -27,7 +27,7 @@ impl Tally {
         if answered {
             self.right += 1;
         } else {
-            self.refused += 1;
+            self.rejected += 1;
         }
     }
 }

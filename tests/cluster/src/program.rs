@@ -23,7 +23,7 @@ use everlog_proto::api::{
 
 use crate::{
     api::{duration, number, payloads, text},
-    unique::Chance,
+    unique::Rng,
 };
 
 /// How long one attempt of an activity may take before it is given to another worker.
@@ -56,13 +56,13 @@ pub fn signal_value(index: u64) -> u64 {
 
 impl Program {
     /// Two to five steps of any kind; without signals if the starter may never learn that it exists.
-    pub fn random(chance: &mut Chance, signals: bool) -> Self {
+    pub fn random(rng: &mut Rng, signals: bool) -> Self {
         let kinds = if signals { 3 } else { 2 };
-        let steps = (0..2 + chance.below(4))
-            .map(|_| match chance.below(kinds) {
-                0 => Step::Activities(1 + chance.below(3)),
-                1 => Step::Timer(Duration::from_millis(20 + chance.below(600))),
-                _ => Step::Signals(1 + chance.below(2)),
+        let steps = (0..2 + rng.below(4))
+            .map(|_| match rng.below(kinds) {
+                0 => Step::Activities(1 + rng.below(3)),
+                1 => Step::Timer(Duration::from_millis(20 + rng.below(600))),
+                _ => Step::Signals(1 + rng.below(2)),
             })
             .collect();
         Self { steps }
@@ -283,9 +283,9 @@ mod tests {
 
     #[test]
     fn a_program_survives_its_own_text() {
-        let mut chance = Chance::new(7);
+        let mut rng = Rng::new(7);
         for _ in 0..200 {
-            let program = Program::random(&mut chance, true);
+            let program = Program::random(&mut rng, true);
             assert_eq!(program.to_string().parse(), Ok(program));
         }
         assert!("a1 x2".parse::<Program>().is_err());

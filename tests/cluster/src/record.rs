@@ -35,8 +35,8 @@ pub enum Kind {
 pub enum Outcome {
     /// Promised. Starts say which run it was.
     Acknowledged { run_id: String },
-    /// Refused for good at the first call: it did not happen and never will.
-    Refused { why: String },
+    /// Rejected for good at the first call: it did not happen and never will.
+    Rejected { why: String },
     /// At least one call has no answer, and none was a promise.
     Unknown,
 }

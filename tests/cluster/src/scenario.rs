@@ -34,7 +34,7 @@ const ACKNOWLEDGED_MIN: usize = 50;
 const READ_LIMIT: Duration = Duration::from_secs(30);
 const READS_AT_A_TIME: usize = 16;
 const LIST_PAGE: i32 = 200;
-/// The real server's list may lag a little.
+/// Temporal's list may lag a little.
 const FOREIGN_LIST_LAG: Duration = Duration::from_secs(10);
 /// Of each kind of fault, so many are shown.
 const SHOWN_MAX: usize = 5;
@@ -139,7 +139,7 @@ fn verdict(evidence: &Evidence) -> Result<()> {
     for (invariant, violations) in &by_invariant {
         println!("broken {} times: {invariant}", violations.len());
         for violation in violations.iter().take(SHOWN_MAX) {
-            println!("    {}: {}", violation.workflow_id, violation.story);
+            println!("    {}: {}", violation.workflow_id, violation.scenario);
         }
     }
     bail!("{} promises were broken; the first: {}", violations.len(), violations[0])
@@ -150,10 +150,10 @@ fn tell(evidence: &Evidence) {
     let events: usize =
         evidence.views.first().map_or(0, |view| view.runs.values().map(|run| run.events.len()).sum());
     println!(
-        "{existing} workflows with {events} events; writes: {} acknowledged, {} unknown, {} refused",
+        "{existing} workflows with {events} events; writes: {} acknowledged, {} unknown, {} rejected",
         count(evidence, |outcome| matches!(outcome, Outcome::Acknowledged { .. })),
         count(evidence, |outcome| *outcome == Outcome::Unknown),
-        count(evidence, |outcome| matches!(outcome, Outcome::Refused { .. })),
+        count(evidence, |outcome| matches!(outcome, Outcome::Rejected { .. })),
     );
 }
 

@@ -24,14 +24,14 @@ fn started_ms() -> u128 {
 
 /// A small generator (xorshift64*): the load is the same for the same seed, if not its timing.
 #[derive(Clone, Debug)]
-pub struct Chance(u64);
+pub struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub fn new(seed: u64) -> Self {
         // The state must not be zero, and neighbouring seeds should differ at once.
-        let mut chance = Self((seed ^ 0x9e37_79b9_7f4a_7c15) | 1);
-        chance.draw();
-        chance
+        let mut rng = Self((seed ^ 0x9e37_79b9_7f4a_7c15) | 1);
+        rng.draw();
+        rng
     }
 
     pub fn draw(&mut self) -> u64 {

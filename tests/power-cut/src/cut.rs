@@ -34,7 +34,7 @@ pub enum Flag {
 }
 
 /// Writes down what is left when the power goes at an event.
-pub fn leave(recording: &Recording, at: usize, flag: Flag, random: &mut StdRng, folder: &Path) {
+pub fn leave(recording: &Recording, at: usize, flag: Flag, random: &mut StdRng, dir: &Path) {
     let events = &recording.events[..at];
     let fate = FATES[random.random_range(0..FATES.len())];
     let mut names = recording.names.clone();
@@ -76,10 +76,10 @@ pub fn leave(recording: &Recording, at: usize, flag: Flag, random: &mut StdRng, 
             _ => {}
         }
     }
-    let _ = fs::remove_dir_all(folder);
+    let _ = fs::remove_dir_all(dir);
     for (name, file) in names {
-        let path = folder.join(name);
-        fs::create_dir_all(path.parent().expect("it has one")).expect("a folder");
+        let path = dir.join(name);
+        fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
         fs::write(path, files.get(&file).map(Vec::as_slice).unwrap_or_default()).expect("it writes");
     }
 }

@@ -6,7 +6,7 @@
 //! rows must be exactly those of one applied index.
 //!
 //! The same cuts are made on a disk that keeps of sled's file whatever it likes. Some of them must be fatal, or
-//! these cuts would prove nothing; and each must be refused, rather than answered from tables that have lost
+//! these cuts would prove nothing; and each must be rejected, rather than answered from tables that have lost
 //! rows.
 //!
 //! Then a whole [node] goes through a fifth as many cuts.
@@ -95,16 +95,16 @@ impl Machine for Changing {
     }
 }
 
-fn open(folder: &Path) -> Result<(Store, LogStore, StateMachine), everlog_raft_store::Error> {
+fn open(dir: &Path) -> Result<(Store, LogStore, StateMachine), everlog_raft_store::Error> {
     let checkpoint = CheckpointOptions {
-        overlay_bytes_max: 1 << 30,
+        memtable_bytes_max: 1 << 30,
         every: Duration::from_secs(3600),
         sorted_bytes_max: 0,
         ..CheckpointOptions::default()
     };
     let mut options = Options { checkpoint, cache_bytes: 4 << 20, unsafe_tables: true, ..Options::default() };
     options.wal.segment_bytes = 1 << 20;
-    let store = Store::open(folder, options)?;
+    let store = Store::open(dir, options)?;
     let (log, state) = store.group(1, Arc::new(Changing))?;
     Ok((store, log, state))
 }
@@ -122,12 +122,12 @@ struct Expected {
 }
 
 /// Appends, applies and checkpoints what comes next, and records it.
-async fn checkpoint(folder: &Path, rows: &mut Rows, next: &mut u64) -> Expected {
-    let (store, mut log, mut state) = open(folder).expect("it opens");
+async fn checkpoint(dir: &Path, rows: &mut Rows, next: &mut u64) -> Expected {
+    let (store, mut log, mut state) = open(dir).expect("it opens");
     let before = (*next, rows.clone());
     // Segments are still being made ahead.
     std::thread::sleep(SETTLE);
-    record::begin(folder);
+    record::begin(dir);
     for index in *next..*next + ENTRIES_OF_A_CHECKPOINT {
         let (sender, durable) = Types::oneshot();
         log.append([entry(index)], IOFlushed::signal(sender)).await.expect("it is left with the writer");
@@ -155,18 +155,18 @@ async fn checkpoint(folder: &Path, rows: &mut Rows, next: &mut u64) -> Expected 
 
 enum Found {
     Whole,
-    Refused(String),
+    Rejected(String),
     /// The worst: nobody would notice.
     Wrong(String),
 }
 
 /// Starts on what a cut has left.
-async fn start(folder: &Path, expected: &Expected, acknowledged: u64) -> Found {
-    let opened = catch_unwind(AssertUnwindSafe(|| open(folder)));
+async fn start(dir: &Path, expected: &Expected, acknowledged: u64) -> Found {
+    let opened = catch_unwind(AssertUnwindSafe(|| open(dir)));
     let (store, mut log, mut state) = match opened {
         Ok(Ok(opened)) => opened,
-        Ok(Err(error)) => return Found::Refused(error.to_string()),
-        Err(_) => return Found::Refused("a panic".to_owned()),
+        Ok(Err(error)) => return Found::Rejected(error.to_string()),
+        Err(_) => return Found::Rejected("a panic".to_owned()),
     };
     let applied = state.applied_state().await.expect("it is known").0.map_or(0, |applied| applied.index + 1);
     let last = log.get_log_state().await.expect("it is known").last_log_id.map_or(0, |last| last.index + 1);
@@ -186,7 +186,7 @@ async fn start(folder: &Path, expected: &Expected, acknowledged: u64) -> Found {
     }
     while store.metrics().sorted_tables > 0 {
         if let Some(trouble) = store.trouble() {
-            return Found::Refused(trouble.why);
+            return Found::Rejected(trouble.why);
         }
         std::thread::sleep(LOOK_EVERY);
     }
@@ -209,10 +209,10 @@ fn read(store: &Store, rows: &Rows) -> Found {
             None => Found::Whole,
         }
     }));
-    found.unwrap_or_else(|_| Found::Refused("rows can't be read".to_owned()))
+    found.unwrap_or_else(|_| Found::Rejected("rows can't be read".to_owned()))
 }
 
-fn work_folder() -> PathBuf {
+fn work_dir() -> PathBuf {
     // What is simulated here is the disk, so a real one would only be slow.
     let memory = Path::new("/dev/shm");
     let parent = if memory.is_dir() { memory.to_owned() } else { env::temp_dir() };
@@ -225,18 +225,18 @@ async fn main() -> ExitCode {
     let cuts = given.next().map_or(CUTS, |cuts| cuts as usize);
     let seed = given.next().unwrap_or_else(rand::random);
     println!("{cuts} cuts, seed {seed}");
-    let (work, began) = (work_folder(), Instant::now());
+    let (work, began) = (work_dir(), Instant::now());
     let (live, left) = (work.join("live"), work.join("left"));
-    fs::create_dir_all(&live).expect("a folder");
+    fs::create_dir_all(&live).expect("a directory");
     std::panic::set_hook(Box::new(|_| {}));
 
     let mut random = StdRng::seed_from_u64(seed);
     let (mut rows, mut next) = (Rows::new(), 0);
-    let (mut whole, mut refused, mut harmless, mut wrong) = (0, 0, 0, Vec::new());
+    let (mut whole, mut rejected, mut harmless, mut wrong) = (0, 0, 0, Vec::new());
     // The first has nothing yet that could be lost.
     drop(checkpoint(&live, &mut rows, &mut next).await);
-    let may_be_blind = |refused, harmless| cuts >= CUTS && refused == 0 && harmless < HARMLESS_MAX;
-    while wrong.is_empty() && (whole < cuts || may_be_blind(refused, harmless)) {
+    let may_be_blind = |rejected, harmless| cuts >= CUTS && rejected == 0 && harmless < HARMLESS_MAX;
+    while wrong.is_empty() && (whole < cuts || may_be_blind(rejected, harmless)) {
         let expected = checkpoint(&live, &mut rows, &mut next).await;
         let events = &expected.recording.events;
         for number in 0..CUTS_OF_A_CHECKPOINT + CUTS_WITHOUT_FLAG {
@@ -250,8 +250,8 @@ async fn main() -> ExitCode {
             match (flag, start(&left, &expected, acknowledged).await) {
                 (Flag::Holds, Found::Whole) => whole += 1,
                 (Flag::Lies, Found::Whole) => harmless += 1,
-                (Flag::Lies, Found::Refused(_)) => refused += 1,
-                (Flag::Holds, Found::Refused(why)) | (_, Found::Wrong(why)) => {
+                (Flag::Lies, Found::Rejected(_)) => rejected += 1,
+                (Flag::Holds, Found::Rejected(why)) | (_, Found::Wrong(why)) => {
                     wrong.push(format!("event {at} of {}, the flag {flag:?}: {why}", events.len()));
                 }
             }
@@ -267,8 +267,8 @@ async fn main() -> ExitCode {
     for what in &wrong {
         println!("{what}");
     }
-    println!("{whole} cuts left all there; without the flag {refused} were refused; {:?}", began.elapsed());
-    let is_blind = refused == 0 && cuts >= CUTS;
+    println!("{whole} cuts left all there; without the flag {rejected} were rejected; {:?}", began.elapsed());
+    let is_blind = rejected == 0 && cuts >= CUTS;
     if is_blind {
         println!("without the flag nothing was lost either: these cuts prove nothing");
     }

@@ -5,7 +5,8 @@
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use everlog_node::{base::config::Config, host, shells::everlog::Everlog};
+use everlog_common::config::Config;
+use everlog_node::server::{self, application::Everlog};
 use everlog_proto::api::{
     common::v1::{WorkflowExecution, WorkflowType},
     enums::v1::EventType,
@@ -110,8 +111,8 @@ async fn check(mut client: Client, acknowledged: u64) -> Result<()> {
 }
 
 /// A node that is elected at once, makes checkpoints often, and moves each of them into sled.
-fn config(folder: &Path) -> Config {
-    let mut config = Config { data_dir: folder.to_owned(), bootstrap_expect: 1, ..Config::default() };
+fn config(dir: &Path) -> Config {
+    let mut config = Config { data_dir: dir.to_owned(), bootstrap_expect: 1, ..Config::default() };
     for listen in [&mut config.api.listen, &mut config.peer.listen, &mut config.metrics.listen] {
         listen.set_port(0);
     }
@@ -124,10 +125,11 @@ fn config(folder: &Path) -> Config {
 }
 
 /// Starts a node, works with it when it is ready, and stops it.
-fn with_node(folder: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Result<()> {
+fn with_node(dir: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Result<()> {
     let (up, is_up) = oneshot::channel();
-    let up =
-        |node: &host::Node, addresses: &host::Addresses| drop(up.send((node.health.clone(), addresses.api)));
+    let up = |node: &server::Node, addresses: &server::Addresses| {
+        drop(up.send((node.health.clone(), addresses.api)))
+    };
     let working = async {
         let (health, address) = is_up.await?;
         while !health.ready().0 {
@@ -141,7 +143,7 @@ fn with_node(folder: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Res
             worked = outcome;
         }
     };
-    let node = host::run(config(folder), Arc::new(Everlog::default()), up, stop);
+    let node = server::run(config(dir), Arc::new(Everlog::default()), up, stop);
     tokio::runtime::Runtime::new()?.block_on(node)?;
     worked
 }

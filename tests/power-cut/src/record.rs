@@ -1,4 +1,4 @@
-//! What this process asks of the file system below one folder, in order, with all bytes.
+//! What this process asks of the file system below one directory, in order, with all bytes.
 //!
 //! The functions of the C library that change files are defined here once more, so the calls of the standard library,
 //! and so those of sled and of the store, land here first.
@@ -56,7 +56,7 @@ pub enum Event {
 
 #[derive(Default)]
 pub struct Recording {
-    folder: PathBuf,
+    dir: PathBuf,
     pub events: Vec<Event>,
     /// By inode.
     files: BTreeMap<u64, FileId>,
@@ -72,16 +72,16 @@ fn recording() -> MutexGuard<'static, Option<Recording>> {
     RECORDING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Begins with all files of the folder and of those in it, as things that are on the disk.
-pub fn begin(folder: &Path) {
-    let folder = fs::canonicalize(folder).expect("the folder is there");
-    let mut new = Recording { folder: folder.clone(), ..Recording::default() };
-    let mut folders = vec![folder.clone()];
-    while let Some(inside) = folders.pop() {
+/// Begins with all files of the directory and of those in it, as things that are on the disk.
+pub fn begin(dir: &Path) {
+    let dir = fs::canonicalize(dir).expect("the directory is there");
+    let mut new = Recording { dir: dir.clone(), ..Recording::default() };
+    let mut dirs = vec![dir.clone()];
+    while let Some(inside) = dirs.pop() {
         for entry in fs::read_dir(inside).expect("it lists").flatten() {
             let (path, about) = (entry.path(), entry.metadata().expect("it is there"));
             if about.is_dir() {
-                folders.push(path);
+                dirs.push(path);
                 continue;
             }
             let file = new.id(about.ino());
@@ -119,7 +119,7 @@ impl Recording {
     }
 
     fn name(&self, path: &Path) -> Option<String> {
-        Some(path.strip_prefix(&self.folder).ok()?.to_str()?.to_owned())
+        Some(path.strip_prefix(&self.dir).ok()?.to_str()?.to_owned())
     }
 
     /// The file behind a descriptor, if it is one of ours.

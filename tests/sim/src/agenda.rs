@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use everlog_engine::{
     base::{key::RunKey, reject::Reject, time::Time},
+    entity::EntityRequest,
     queue::{Match, Poller, QueueKey, Task, TaskKey},
-    runs::{reply::Reply, request::Request},
-    shard::NoRoom,
-    subject::SubjectRequest,
+    shard::QueueFull,
+    workflow::{reply::Reply, request::Request},
 };
 use everlog_proto::api::history::v1::HistoryEvent;
 
@@ -149,17 +149,17 @@ pub enum Recovery {
 /// Between nodes, and from outside to a node.
 #[derive(Clone, Debug)]
 pub enum Message {
-    Request { request: Box<SubjectRequest>, asker: Asker, hops: u32 },
+    Request { request: Box<EntityRequest>, asker: Asker, hops: u32 },
     Offer { key: QueueKey, task: Task },
-    OfferRefused { run: RunKey },
-    NoRoom(NoRoom),
+    OfferRejected { run: RunKey },
+    QueueFull(QueueFull),
     Poll { key: QueueKey, poller: Box<Poller>, by: PollBy, hops: u32 },
     CancelPoll { by: PollBy },
-    TaskRefused { key: TaskKey, request: Box<Request> },
+    TaskRejected { key: TaskKey, request: Box<Request> },
 }
 
 impl Message {
-    pub fn request(request: impl Into<SubjectRequest>, asker: Asker) -> Message {
+    pub fn request(request: impl Into<EntityRequest>, asker: Asker) -> Message {
         Message::Request { request: Box::new(request.into()), asker, hops: 0 }
     }
 }
@@ -191,13 +191,13 @@ pub enum Asker {
     Sender {
         node: usize,
         life: u64,
-        message: Box<everlog_engine::runs::message::Message>,
+        message: Box<everlog_engine::workflow::message::Message>,
     },
     /// A Nexus handler that has started a workflow for a call of this shard.
     Handler {
         node: usize,
         life: u64,
-        message: Box<everlog_engine::runs::message::Message>,
+        message: Box<everlog_engine::workflow::message::Message>,
     },
     /// A shard that has been told what became of the message.
     Noted {

@@ -17,7 +17,7 @@ pub(crate) struct Arguments {
     /// The whole trace, not only what concerns the failure.
     pub(crate) whole: bool,
     pub(crate) coverage: bool,
-    pub(crate) planted: Option<String>,
+    pub(crate) mutant: Option<String>,
 }
 
 #[derive(Debug)]
@@ -33,13 +33,13 @@ pub(crate) enum Mode {
     Catch {
         first: u64,
     },
-    ListPlanted,
+    ListMutants,
 }
 
 impl Arguments {
     pub(crate) fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         let (mut first, mut count, mut seed) = (1, SEEDS_DEFAULT, None);
-        let (mut whole, mut coverage, mut list, mut planted) = (false, false, false, None);
+        let (mut whole, mut coverage, mut list, mut mutant) = (false, false, false, None);
         let mut threads = std::thread::available_parallelism().map_or(1, usize::from);
         while let Some(word) = words.next() {
             let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
@@ -49,7 +49,7 @@ impl Arguments {
                 "--first" => first = number(value()?)?,
                 "--seed" => seed = Some(number(value()?)?),
                 "--threads" => threads = number(value()?)? as usize,
-                "--planted" => planted = Some(value()?),
+                "--planted" => mutant = Some(value()?),
                 "--list-planted" => list = true,
                 "--whole" => whole = true,
                 "--coverage" => coverage = true,
@@ -57,11 +57,11 @@ impl Arguments {
             }
         }
         let mode = match seed {
-            _ if list => Mode::ListPlanted,
+            _ if list => Mode::ListMutants,
             Some(seed) => Mode::One { seed },
-            None if planted.is_some() => Mode::Catch { first },
+            None if mutant.is_some() => Mode::Catch { first },
             None => Mode::Many { first, count },
         };
-        Ok(Arguments { mode, threads: threads.max(1), whole, coverage, planted })
+        Ok(Arguments { mode, threads: threads.max(1), whole, coverage, mutant })
     }
 }

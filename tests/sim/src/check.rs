@@ -25,7 +25,11 @@ mod workflow_tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everlog_engine::{base::event::event_type, base::key::RunKey, runs::execution::Execution, shard::World};
+use everlog_engine::{
+    base::{event::event_type, key::RunKey},
+    shard::World,
+    workflow::execution::Execution,
+};
 use everlog_proto::api::{enums::v1::EventType, history::v1::HistoryEvent};
 
 pub use online::{online, op_ended};

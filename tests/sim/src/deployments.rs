@@ -8,8 +8,8 @@ use everlog_engine::{
         DeploymentKey, DeploymentState,
         request::{DeploymentReply, DeploymentRequest, SetCurrent, token_bytes},
     },
-    runs::reply::Reply,
     shard::World,
+    workflow::reply::Reply,
 };
 
 use crate::{

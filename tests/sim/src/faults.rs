@@ -61,7 +61,7 @@ impl Sim {
     fn victim(&mut self) -> usize {
         let shard = self.random.below(self.settings.shards);
         match self.logs[shard].leader {
-            Some(leader) if self.random.chance(0.5) => leader,
+            Some(leader) if self.random.rng(0.5) => leader,
             _ => self.random.below(self.nodes.len()),
         }
     }
@@ -108,7 +108,7 @@ impl Sim {
         for shard in 0..self.settings.shards {
             let (soon, later) = (self.random.millis(0, 50), self.random.millis(0, 200));
             let (first, second) = (Event::Apply { node, life, shard }, Event::Learn { node, life, shard });
-            let (first, second) = if self.random.chance(0.5) { (first, second) } else { (second, first) };
+            let (first, second) = if self.random.rng(0.5) { (first, second) } else { (second, first) };
             self.agenda.plan(self.now + soon, first);
             self.agenda.plan(self.now + soon + later, second);
             let term = self.logs[shard].term;

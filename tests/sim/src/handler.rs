@@ -5,8 +5,8 @@
 
 use everlog_engine::{
     base::{codec::Proto, key::WorkflowKey, reject::Reject},
-    runs::{
-        message::{Body, Message as Carried, Outcome, Subject},
+    workflow::{
+        message::{Body, Entity, Message as Carried, Outcome},
         nexus::{
             Call, CallOf, Outcome as Called,
             callback::{SYSTEM_URL, TOKEN_HEADER},
@@ -67,14 +67,14 @@ impl Sim {
 
     fn handle_call(&mut self, node: usize, message: Carried) {
         let Body::NexusCall(call) = &message.body else { return };
-        if let Subject::Operation(owed) = message.subject {
+        if let Entity::Operation(owed) = message.entity {
             if let Some(outcome) = self.handle_own_call(&message, call, owed) {
                 self.handled(node, message, outcome);
             }
             return;
         }
-        let (CallOf::Start { request_id, callback, .. }, Subject::NexusStart(_, made)) =
-            (&call.what, message.subject)
+        let (CallOf::Start { request_id, callback, .. }, Entity::NexusStart(_, made)) =
+            (&call.what, message.entity)
         else {
             return;
         };

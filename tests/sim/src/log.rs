@@ -15,7 +15,7 @@ use everlog_engine::{
         key::{RunKey, WorkflowKey},
         time::Time,
     },
-    subject::entry::Entry,
+    entity::entry::Entry,
     testing::MemoryTables,
 };
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 mod arguments;
 
 use arguments::{Arguments, Mode};
-use everlog_sim::{Coverage, Outcome, many, one, story};
+use everlog_sim::{Coverage, Outcome, many, one, scenario};
 
 /// A planted bug that so many seeds don't find would not be found.
 const CATCH_SEEDS_MAX: u64 = 2_000;
@@ -22,21 +22,21 @@ fn main() -> ExitCode {
     };
     // A panic is an outcome like others; its message is shown with the seed.
     std::panic::set_hook(Box::new(|_| {}));
-    if let Some(name) = &arguments.planted
+    if let Some(name) = &arguments.mutant
         && let Err(why) = plant(name)
     {
         eprintln!("{why}");
         return ExitCode::from(2);
     }
     match &arguments.mode {
-        Mode::ListPlanted => {
-            for (_, name, what) in everlog_engine::base::planted::BUGS {
+        Mode::ListMutants => {
+            for (_, name, what) in everlog_engine::base::mutant::BUGS {
                 println!("{name:<32} {what}");
             }
             ExitCode::SUCCESS
         }
         Mode::Catch { first } => {
-            catch(arguments.planted.as_deref().unwrap_or_default(), *first, arguments.threads)
+            catch(arguments.mutant.as_deref().unwrap_or_default(), *first, arguments.threads)
         }
         Mode::One { seed } => tell(*seed, arguments.whole),
         Mode::Many { first, count } => run(*first, *count, arguments.threads, arguments.coverage),
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
 
 #[cfg(debug_assertions)]
 fn plant(name: &str) -> Result<(), String> {
-    match everlog_engine::base::planted::plant(name) {
+    match everlog_engine::base::mutant::plant(name) {
         true => Ok(()),
         false => Err(format!("there is no planted bug {name}; see --list-planted")),
     }
@@ -79,14 +79,14 @@ fn catch(name: &str, first: u64, threads: usize) -> ExitCode {
 
 fn tell(seed: u64, whole: bool) -> ExitCode {
     let outcome = one(seed, true);
-    println!("{}", story(seed, whole));
+    println!("{}", scenario(seed, whole));
     let failed = u64::from(outcome.failure.is_some());
     println!("{} passed, {failed} failed", 1 - failed);
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn run(first: u64, count: u64, threads: usize, show_coverage: bool) -> ExitCode {
-    const STORIES_MAX: usize = 3;
+    const SCENARIOS_MAX: usize = 3;
     let (mut passed, mut failures, mut coverage) = (0u64, Vec::new(), Coverage::default());
     many(first, count, threads, |outcome| {
         coverage.add(&outcome.coverage);
@@ -98,10 +98,10 @@ fn run(first: u64, count: u64, threads: usize, show_coverage: bool) -> ExitCode 
     });
     failures.sort_by_key(|outcome| outcome.seed);
     let mut failed = failures.len() as u64;
-    for outcome in failures.iter().take(STORIES_MAX) {
+    for outcome in failures.iter().take(SCENARIOS_MAX) {
         show(outcome);
     }
-    for outcome in failures.iter().skip(STORIES_MAX) {
+    for outcome in failures.iter().skip(SCENARIOS_MAX) {
         println!("seed {} fails too: {}", outcome.seed, outcome.failure.as_ref().map_or("", |f| &f.promise));
     }
     match is_deterministic(first) {
@@ -136,7 +136,7 @@ fn is_deterministic(seed: u64) -> bool {
 
 fn show(outcome: &Outcome) {
     let Some(failure) = &outcome.failure else { return };
-    println!("{}", story(outcome.seed, false));
+    println!("{}", scenario(outcome.seed, false));
     println!("seed {} broke a promise: {}", outcome.seed, failure.promise);
     println!("  {}", failure.text);
     println!("repeat with: cargo run --release -p everlog-sim -- --seed {}\n", outcome.seed);

@@ -26,7 +26,7 @@ pub struct Node {
     pub paused_until: Option<Time>,
     /// How far this node's clock is ahead.
     pub skew: Duration,
-    pub shells: Vec<Shell>,
+    pub shells: Vec<Driver>,
     pub queues: Queues,
     pub polls: BTreeMap<PollId, PollBy>,
     pub next_poll: PollId,
@@ -35,7 +35,7 @@ pub struct Node {
     pub queue_wake: Option<Time>,
 }
 
-pub struct Shell {
+pub struct Driver {
     pub shard: Shard,
     pub inbox: Vec<Input>,
     pub turn_at: Option<Time>,
@@ -58,7 +58,7 @@ pub struct Shell {
 
 impl Node {
     pub fn new(id: usize, skew: Duration, shards: usize, limits: &Arc<Limits>) -> Node {
-        let shells = (0..shards).map(|shard| Shell::new(shard, shards, limits)).collect();
+        let shells = (0..shards).map(|shard| Driver::new(shard, shards, limits)).collect();
         Node {
             id,
             life: 1,
@@ -98,22 +98,22 @@ impl Node {
         for (shard, shell) in self.shells.iter_mut().enumerate() {
             let (tables, applied) = shell.checkpoint.clone();
             let limits = tables.limits.clone();
-            *shell = Shell {
+            *shell = Driver {
                 tables: tables.clone(),
                 applied,
                 checkpoint: (tables, applied),
-                ..Shell::new(shard, shards, &limits)
+                ..Driver::new(shard, shards, &limits)
             };
         }
     }
 }
 
-impl Shell {
-    fn new(shard: usize, shards: usize, limits: &Arc<Limits>) -> Shell {
+impl Driver {
+    fn new(shard: usize, shards: usize, limits: &Arc<Limits>) -> Driver {
         let mut tables = MemoryTables::default();
         tables.limits = limits.clone();
         let of = |slot: &u16| usize::from(*slot) * shards / usize::from(SLOTS) == shard;
-        Shell {
+        Driver {
             shard: Shard::new((0..SLOTS).filter(of).collect()),
             inbox: Vec::new(),
             turn_at: None,

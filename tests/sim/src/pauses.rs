@@ -1,6 +1,6 @@
 //! Watched whenever a task is handed out: the run is not paused.
 
-use everlog_engine::{base::key::WorkflowKey, runs::reply::Reply, shard::World};
+use everlog_engine::{base::key::WorkflowKey, shard::World, workflow::reply::Reply};
 use everlog_proto::{api::common::v1::WorkflowExecution, prost_types::Timestamp};
 
 use crate::sim::{NAMESPACE, Sim};

@@ -68,12 +68,12 @@ pub struct ActivitySpec {
 
 impl Program {
     pub fn draw(random: &mut Random, hot: bool) -> Program {
-        let failing_runs = if !hot && random.chance(0.15) { random.between(1, 2) as i32 } else { 0 };
+        let failing_runs = if !hot && random.rng(0.15) { random.between(1, 2) as i32 } else { 0 };
         let steps = random.between(1, if hot { 2 } else { 6 });
         let mut program = Program {
             steps: Vec::new(),
             failing_runs,
-            heeds_cancel: random.chance(0.7),
+            heeds_cancel: random.rng(0.7),
             task_timeout: random.millis(1_500, 10_000),
         };
         for _ in 0..steps {
@@ -243,7 +243,7 @@ impl Step {
                 10 => Step::Local { heartbeats: random.below(3) as u32 },
                 11 => {
                     let spec = ActivitySpec {
-                        endless: random.chance(0.8),
+                        endless: random.rng(0.8),
                         heartbeats: true,
                         ..ActivitySpec::draw(random)
                     };
@@ -251,7 +251,7 @@ impl Step {
                 }
                 12 | 13 => Step::ContinueAsNew,
                 16 | 17 => Step::Operation {
-                    program: random.chance(0.7).then_some(0),
+                    program: random.rng(0.7).then_some(0),
                     failures: random.below(3) as i32,
                 },
                 14 | 15 => Step::Child { program: 0, signals: random.below(3) },
@@ -267,12 +267,12 @@ impl ActivitySpec {
         let attempts_max = *random.pick(&[0, 0, 0, 1, 1, 3]);
         ActivitySpec {
             attempts_max,
-            failures: if random.chance(0.3) { random.between(1, 4) as i32 } else { 0 },
-            heartbeats: random.chance(0.3),
-            eager: random.chance(0.3),
+            failures: if random.rng(0.3) { random.between(1, 4) as i32 } else { 0 },
+            heartbeats: random.rng(0.3),
+            eager: random.rng(0.3),
             endless: false,
             start_to_close: random.millis(500, 3_000),
-            schedule_to_close: (attempts_max != 0 && random.chance(0.3)).then(|| random.millis(1_000, 8_000)),
+            schedule_to_close: (attempts_max != 0 && random.rng(0.3)).then(|| random.millis(1_000, 8_000)),
         }
     }
 

@@ -7,8 +7,8 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use everlog_engine::{
+    entity::{entry::Entry, quarantine},
     shard::Input,
-    subject::{apart, entry::Entry},
     testing::MemoryTables,
 };
 use xxhash_rust::xxh3::Xxh3;
@@ -122,7 +122,7 @@ impl Sim {
             self.coverage.hit("a stale leader proposed");
             shell.outstanding.insert(proposal);
         } else {
-            self.coverage.hit("a proposal of an old term was refused");
+            self.coverage.hit("a proposal of an old term was rejected");
             self.push_input(node, shard, Input::Lost { proposal });
         }
     }
@@ -273,7 +273,7 @@ impl Sim {
         for proposal in shell.outstanding.clone() {
             let fate = self.logs[shard].fate(Proposer { node, life, proposal });
             // Of what may still be committed the shell hears now that it is unknown, or later the truth.
-            if fate == Fate::Lost || self.random.chance(0.5) {
+            if fate == Fate::Lost || self.random.rng(0.5) {
                 lost.push(proposal);
             }
         }
@@ -281,8 +281,8 @@ impl Sim {
         for proposal in &lost {
             shell.outstanding.remove(proposal);
         }
-        let follows_first = self.random.chance(0.5);
-        let steps_down = was_leading && (leader != Some(node) || self.random.chance(0.5));
+        let follows_first = self.random.rng(0.5);
+        let steps_down = was_leading && (leader != Some(node) || self.random.rng(0.5));
         if steps_down {
             self.nodes[node].shells[shard].leads_in = None;
         }
@@ -310,7 +310,7 @@ impl Sim {
         let log = &self.logs[shard];
         let confirmed = log.term == term && log.leader == Some(node) && self.has_quorum(node);
         if !confirmed {
-            self.coverage.hit("a stale leader was refused a read barrier");
+            self.coverage.hit("a stale leader was rejected a read barrier");
         }
         let input = if confirmed { Input::ReadReady { read } } else { Input::ReadFailed { read } };
         self.push_input(node, shard, input);
@@ -338,7 +338,7 @@ fn apply_prepared(tables: &mut MemoryTables, entry: &Entry) -> Result<(), String
     entry
         .parts
         .iter()
-        .try_for_each(|part| apart::apply_part(tables, part, None).map(drop))
+        .try_for_each(|part| quarantine::apply_part(tables, part, None).map(drop))
         .map_err(|error| error.to_string())
 }
 

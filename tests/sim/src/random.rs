@@ -37,7 +37,7 @@ impl Random {
         low + self.below(high - low + 1)
     }
 
-    pub fn chance(&mut self, probability: f64) -> bool {
+    pub fn rng(&mut self, probability: f64) -> bool {
         (self.draw() >> 11) as f64 / (1u64 << 53) as f64 <= probability && probability > 0.0
     }
 

@@ -2,7 +2,7 @@
 
 use everlog_engine::{
     base::{key::RunKey, time::Time},
-    runs::reply::{Reply, UpdateOutcome, UpdateReply},
+    workflow::reply::{Reply, UpdateOutcome, UpdateReply},
 };
 use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
@@ -28,18 +28,18 @@ pub struct Records {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     Acknowledged,
-    /// Refused, and no attempt can have been carried out.
-    Refused,
+    /// Rejected, and no attempt can have been carried out.
+    Rejected,
     Unknown,
 }
 
 impl Ended {
     pub fn of(outcome: &Outcome) -> Ended {
         match outcome {
-            Outcome::Done { reply: Reply::QueryRejected(_), .. } => Ended::Refused,
+            Outcome::Done { reply: Reply::QueryRejected(_), .. } => Ended::Rejected,
             Outcome::Done { .. } => Ended::Acknowledged,
-            Outcome::Refused { certain: true, .. } => Ended::Refused,
-            Outcome::Refused { certain: false, .. } | Outcome::Unknown => Ended::Unknown,
+            Outcome::Rejected { certain: true, .. } => Ended::Rejected,
+            Outcome::Rejected { certain: false, .. } | Outcome::Unknown => Ended::Unknown,
         }
     }
 }
@@ -56,7 +56,7 @@ pub struct Op {
     pub ended: Option<(Time, Ended)>,
     /// It was sent more than once, by its client or by the network.
     pub repeated: bool,
-    pub refusal: Option<String>,
+    pub rejection: Option<String>,
     /// The run that a start or a reset was told of.
     pub run_id: Option<String>,
     pub answer: Option<String>,
@@ -105,7 +105,7 @@ impl Op {
                 self.answer = result.as_ref().map(crate::machine::text_of);
             }
             Outcome::Done { reply: Reply::Update(reply), .. } => self.answer = said(reply),
-            Outcome::Refused { reject, .. } => self.refusal = Some(format!("{reject:?}")),
+            Outcome::Rejected { reject, .. } => self.rejection = Some(format!("{reject:?}")),
             _ => {}
         }
     }

@@ -1,10 +1,9 @@
 //! Clients that reset workflows, to any workflow task that the current run has completed.
 
 use everlog_engine::{
-    base::event::event_type,
-    base::key::WorkflowKey,
-    runs::request::{Request, ResetTo},
+    base::{event::event_type, key::WorkflowKey},
     shard::World,
+    workflow::request::{Request, ResetTo},
 };
 use everlog_proto::api::{
     common::v1::WorkflowExecution, enums::v1::EventType, workflowservice::v1::ResetWorkflowExecutionRequest,

@@ -1,13 +1,13 @@
 //! Calls from outside: sent to some node, repeated to another if the answer does not come.
 //!
 //! A caller that has been answered knows; one that has not may never know. `uncertain` remembers that an
-//! attempt got lost or was answered with Unavailable: a later refusal then proves nothing.
+//! attempt got lost or was answered with Unavailable: a later rejection then proves nothing.
 
 use std::time::Duration;
 
 use everlog_engine::{
     base::{key::WorkflowKey, reject::Reject},
-    runs::{reply::Reply, request::Request},
+    workflow::{reply::Reply, request::Request},
 };
 use everlog_proto::api::history::v1::HistoryEvent;
 
@@ -40,7 +40,7 @@ pub enum Outcome {
         events: Vec<HistoryEvent>,
     },
     /// Certain means that no attempt can have been carried out.
-    Refused {
+    Rejected {
         reject: Reject,
         certain: bool,
     },
@@ -79,7 +79,7 @@ impl Sim {
         self.agenda.plan(self.now + timeout, Event::RpcTimeout { rpc: id, attempt });
     }
 
-    /// The network delivers an attempt twice: a refusal may then be of the second delivery.
+    /// The network delivers an attempt twice: a rejection may then be of the second delivery.
     pub fn rpc_doubled(&mut self, id: u64) {
         let Some(rpc) = self.rpcs.get_mut(&id) else { return };
         rpc.uncertain = true;
@@ -101,7 +101,7 @@ impl Sim {
             Err(Reject::Unavailable(_) | Reject::Overloaded(_)) => self.rpc_failed(id),
             Ok(reply) => self.rpc_ends(id, |_| Outcome::Done { reply, events: answer.events }),
             Err(reject) => {
-                self.rpc_ends(id, |rpc| Outcome::Refused { reject, certain: !rpc.uncertain });
+                self.rpc_ends(id, |rpc| Outcome::Rejected { reject, certain: !rpc.uncertain });
             }
         }
     }

@@ -75,7 +75,7 @@ pub fn many(first: u64, count: u64, threads: usize, each: impl FnMut(Outcome) ->
 }
 
 /// The readable trace of a seed: all of it, or what concerns the workflow that was wronged.
-pub fn story(seed: u64, whole: bool) -> String {
+pub fn scenario(seed: u64, whole: bool) -> String {
     let settings = Settings::draw(seed);
     let mut text = format!("{settings:#?}\n");
     let mut sim = Sim::new(settings, Trace::with_text());
@@ -84,7 +84,7 @@ pub fn story(seed: u64, whole: bool) -> String {
     text += &sim.trace.text(if whole { None } else { workflow.as_deref() });
     if let Some(workflow) = &workflow {
         text += &format!("\nprogram: {:#?}\n", sim.program_of(workflow));
-        text += &crate::story::histories(&sim, workflow);
+        text += &crate::scenario::histories(&sim, workflow);
     }
     match (&sim.violation, ended) {
         (Some(violation), _) => {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use everlog_engine::{
     base::{reject::Reject, time::proto_duration},
-    runs::reply::Reply,
     schedule::{
         ScheduleKey,
         ask::{Ask, Asked},
@@ -13,6 +12,7 @@ use everlog_engine::{
         turn::fill_in_policies,
     },
     shard::{Input as ShardInput, World},
+    workflow::reply::Reply,
 };
 use everlog_proto::api::{
     common::v1::WorkflowType,
@@ -123,7 +123,7 @@ impl Sim {
         workflow: everlog_engine::base::key::WorkflowKey,
         request: Ask,
     ) {
-        let patience = match &request {
+        let timeout = match &request {
             Ask::Watch { timeout_ms, .. } => Duration::from_millis(*timeout_ms) + ASK_TIMEOUT,
             _ => ASK_TIMEOUT,
         };
@@ -132,7 +132,7 @@ impl Sim {
         let asker = Asker::Schedule { node, life, shard, ask, request: Box::new(request) };
         let late = Answer { reply: Err(Reject::Unavailable("no answer".into())), events: Vec::new() };
         let event = Event::Answer { to: asker.clone(), answer: Box::new(late) };
-        self.agenda.plan(self.now + patience, event);
+        self.agenda.plan(self.now + timeout, event);
         self.send(Some(node), node, Message::request((workflow, asked), asker));
     }
 
@@ -161,7 +161,7 @@ impl Sim {
         match &answer {
             Asked::Started { .. } => self.coverage.hit("a schedule started a workflow"),
             Asked::Closed(_) => self.coverage.hit("a schedule heard of a workflow's end"),
-            Asked::Refused(_) => self.coverage.hit("a question of a schedule was repeated"),
+            Asked::Rejected(_) => self.coverage.hit("a question of a schedule was repeated"),
             Asked::Done | Asked::Running => {}
         }
         self.push_input(node, shard, ShardInput::Answered { ask, answer });

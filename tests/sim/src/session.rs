@@ -5,11 +5,11 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use everlog_engine::{base::reject::Reject, runs::reply::Reply, semaphore::LIMIT_ATTRIBUTE};
+use everlog_engine::{base::reject::Reject, semaphore::LIMIT_ATTRIBUTE, workflow::reply::Reply};
 use everlog_engine::{
     base::{key::WorkflowKey, time::proto_duration},
-    runs::request::{Request, Until},
     shard::World,
+    workflow::request::{Request, Until},
 };
 use everlog_proto::api::{
     common::v1::{Payload, RetryPolicy, SearchAttributes, WorkflowExecution, WorkflowType},
@@ -97,15 +97,15 @@ pub fn draw(settings: &Settings, programs: &[Program], random: &mut Random) -> V
             if of.signals_needed() > 0 { OpKind::SignalWithStart } else { OpKind::Start },
         ]);
         let mut plan = VecDeque::from([op(start, Duration::ZERO, true)]);
-        if random.chance(0.2) {
+        if random.rng(0.2) {
             plan.push_back(op(OpKind::Cancel, random.millis(1, 6_000), true));
-        } else if random.chance(0.05) {
+        } else if random.rng(0.05) {
             plan.push_back(op(OpKind::Terminate, random.millis(1, 6_000), true));
         }
         let ends_by_itself = plan.len() == 1;
         sessions.push(Session { begin, plan, current: None, hot: false });
         let mut left = of.signals_needed();
-        if left == 0 && random.chance(0.3) {
+        if left == 0 && random.rng(0.3) {
             left = random.between(1, 3);
         } else if left > 0 {
             left += random.below(3);
@@ -123,7 +123,7 @@ pub fn draw(settings: &Settings, programs: &[Program], random: &mut Random) -> V
             sessions.push(Session { begin, plan, current: None, hot: false });
         }
         // One client alone: what reaches the run that a first reset has made is no part of a second one's base.
-        if ends_by_itself && of.can_be_reset() && resets.chance(0.4) {
+        if ends_by_itself && of.can_be_reset() && resets.rng(0.4) {
             let count = resets.between(1, 3);
             let plan = (0..count).map(|_| op(OpKind::Reset, resets.millis(50, 5_000), true)).collect();
             sessions.push(Session { begin, plan, current: None, hot: false });
@@ -149,7 +149,7 @@ pub fn draw(settings: &Settings, programs: &[Program], random: &mut Random) -> V
     }
     sessions.extend(draw_pauses(settings, random));
     for hot in 0..settings.hot_ids {
-        let deletes = random.chance(0.3);
+        let deletes = random.rng(0.3);
         for _ in 0..3 {
             let plan = (0..random.between(3, 9)).map(|_| {
                 let kind = *random.pick(&[
@@ -188,7 +188,7 @@ fn draw_pauses(settings: &Settings, random: &mut Random) -> Vec<Session> {
     let safety = settings.safety.as_millis() as u64;
     let mut sessions = Vec::new();
     for program in 0..settings.workflows {
-        if !random.chance(0.3) {
+        if !random.rng(0.3) {
             continue;
         }
         let op = |kind, pause| Planned {
@@ -246,7 +246,7 @@ impl Sim {
             invoked: self.now,
             ended: None,
             repeated: false,
-            refusal: None,
+            rejection: None,
             run_id: None,
             answer: None,
             floor,
@@ -325,7 +325,7 @@ impl Sim {
             },
             OpKind::Read => Request::Read { run_id },
             OpKind::Watch => {
-                let (seen, until_closed) = (self.random.below(20) as i64, self.random.chance(0.3));
+                let (seen, until_closed) = (self.random.below(20) as i64, self.random.rng(0.3));
                 let until = if until_closed { Until::Rests } else { Until::Events(seen) };
                 Request::Watch { run_id, until, timeout_ms: WATCH_TIMEOUT_MS }
             }
@@ -350,7 +350,7 @@ impl Sim {
                     ..Default::default()
                 };
                 let (update, timeout_ms) = (Box::new(update), UPDATE_TIMEOUT_MS);
-                if hot && self.random.chance(0.5) {
+                if hot && self.random.rng(0.5) {
                     let mut start = self.start_request(planned, &format!("{request_id}-start"), hot);
                     start.workflow_id_conflict_policy = WorkflowIdConflictPolicy::UseExisting as i32;
                     start.workflow_start_delay = None;
@@ -381,7 +381,7 @@ impl Sim {
             ..Default::default()
         });
         let task_timeout = proto_duration(program.task_timeout);
-        let delayed = self.random.chance(0.1);
+        let delayed = self.random.rng(0.1);
         StartWorkflowExecutionRequest {
             workflow_id: planned.workflow.clone(),
             workflow_type: Some(WorkflowType { name: "Program".into() }),
@@ -394,7 +394,7 @@ impl Sim {
             workflow_id_reuse_policy: reuse as i32,
             workflow_id_conflict_policy: conflict as i32,
             retry_policy,
-            request_eager_execution: self.random.chance(0.2),
+            request_eager_execution: self.random.rng(0.2),
             search_attributes: self.settings.workflow_limit.map(|limit| {
                 let limit = Payload { data: limit.to_string().into_bytes(), ..Payload::default() };
                 SearchAttributes { indexed_fields: [(LIMIT_ATTRIBUTE.to_owned(), limit)].into() }
@@ -409,7 +409,7 @@ impl Sim {
         let ended = self.records.ops[op].clone();
         self.trace.say(now, Some(&ended.workflow), || {
             let what =
-                ended.refusal.clone().or(ended.run_id.clone()).or(ended.answer.clone()).unwrap_or_default();
+                ended.rejection.clone().or(ended.run_id.clone()).or(ended.answer.clone()).unwrap_or_default();
             format!("client {session} hears of op-{op}: {:?} {what}", ended.ended.map(|(_, how)| how))
         });
         crate::check::op_ended(self, op);
@@ -418,12 +418,12 @@ impl Sim {
         if let Outcome::Done { reply: Reply::QueryRejected(_), .. } = &outcome {
             self.coverage.hit("a query met a paused workflow");
         }
-        if let Outcome::Refused { reject: Reject::BusyWorkflow(_), .. } = &outcome
+        if let Outcome::Rejected { reject: Reject::BusyWorkflow(_), .. } = &outcome
             && ended.kind == OpKind::Update
         {
             self.coverage.hit("an update met a run that was about to end");
         }
-        if let Outcome::Refused { reject, .. } = &outcome
+        if let Outcome::Rejected { reject, .. } = &outcome
             && let Some(planned) =
                 planned.filter(|planned| planned.kind == OpKind::Signal && planned.until_answered)
         {

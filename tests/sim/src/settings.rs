@@ -73,13 +73,13 @@ impl Settings {
             activity_abandoned: rate(random, 0.08),
             activity_slow: rate(random, 0.10),
             answer_doubled: rate(random, 0.10),
-            sticky: random.chance(0.75),
-            inline_tasks: random.chance(0.5),
+            sticky: random.rng(0.75),
+            inline_tasks: random.rng(0.5),
             outcome_lost: rate(random, 0.3),
-            clock_skew: if random.chance(0.5) { Duration::ZERO } else { random.millis(1, 300) },
+            clock_skew: if random.rng(0.5) { Duration::ZERO } else { random.millis(1, 300) },
             apply_lag_ms_max: *random.pick(&[2, 20, 400]),
-            activity_limit: random.chance(0.25).then(|| random.between(1, 3)),
-            workflow_limit: random.chance(0.25).then(|| random.between(1, 4)),
+            activity_limit: random.rng(0.25).then(|| random.between(1, 3)),
+            workflow_limit: random.rng(0.25).then(|| random.between(1, 4)),
         }
     }
 }

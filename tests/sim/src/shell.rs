@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use everlog_engine::{
     base::{reject::Reject, time::Time, token::TaskToken},
+    entity::EntityRequest,
     queue::{self, Match, Poller, QueueKey, Task},
-    runs::{
+    shard::{Input, Offer, Output, World},
+    workflow::{
         reply::{HistorySpan, Reply},
         request::{Request, Routed},
     },
-    shard::{Input, Offer, Output, World},
-    subject::SubjectRequest,
 };
 use everlog_proto::api::history::v1::HistoryEvent;
 
@@ -93,11 +93,12 @@ impl Sim {
                     let workflow = change.run.workflow.workflow_id.clone();
                     self.trace.say(self.now, Some(&workflow), || {
                         let run = &change.run.run_id[32..];
-                        let facts: Vec<String> = change.facts.iter().map(crate::story::fact).collect();
+                        let records: Vec<String> =
+                            change.records.iter().map(crate::scenario::record).collect();
                         format!(
                             "node {node} proposes {proposal} for {run} at {}: {}",
                             change.version,
-                            facts.join(", ")
+                            records.join(", ")
                         )
                     });
                 }
@@ -121,9 +122,9 @@ impl Sim {
     }
 
     /// A message between workflows leaves, for a node that may be this one.
-    fn post(&mut self, node: usize, mut message: everlog_engine::runs::message::Message) {
+    fn post(&mut self, node: usize, mut message: everlog_engine::workflow::message::Message) {
         message.from_namespace = crate::sim::NAMESPACE.into();
-        if matches!(message.body, everlog_engine::runs::message::Body::NexusCall(_)) {
+        if matches!(message.body, everlog_engine::workflow::message::Body::NexusCall(_)) {
             self.call_handler(node, message);
             return;
         }
@@ -137,7 +138,7 @@ impl Sim {
         &mut self,
         node: usize,
         life: u64,
-        message: everlog_engine::runs::message::Message,
+        message: everlog_engine::workflow::message::Message,
         reply: Result<Reply, Reject>,
     ) {
         if !self.is_life(node, life) {
@@ -146,27 +147,27 @@ impl Sim {
         if self.strikes(self.settings.outcome_lost) {
             self.coverage.hit("a sender did not hear what became of its message");
             let (run, at) = (message.from, self.now + self.random.millis(0, 3_000));
-            self.agenda.plan(at, Event::Arrive { node, message: Message::OfferRefused { run } });
+            self.agenda.plan(at, Event::Arrive { node, message: Message::OfferRejected { run } });
             return;
         }
         let Ok(Reply::Message(outcome)) = reply else {
-            self.coverage.hit("a message between workflows was refused and repeated");
+            self.coverage.hit("a message between workflows was rejected and repeated");
             let run = message.from;
-            self.agenda.plan(self.now, Event::Arrive { node, message: Message::OfferRefused { run } });
+            self.agenda.plan(self.now, Event::Arrive { node, message: Message::OfferRejected { run } });
             return;
         };
-        if matches!(message.body, everlog_engine::runs::message::Body::ReleaseChild) {
+        if matches!(message.body, everlog_engine::workflow::message::Body::ReleaseChild) {
             return;
         }
-        if matches!(message.body, everlog_engine::runs::message::Body::Ticket(..)) {
+        if matches!(message.body, everlog_engine::workflow::message::Body::Ticket(..)) {
             return message.sequel(&outcome).into_iter().for_each(|next| self.post(node, next));
         }
-        if let everlog_engine::runs::message::Subject::Operation(call) = message.subject {
+        if let everlog_engine::workflow::message::Entity::Operation(call) = message.entity {
             return self.own_call_answered(node, message, call, outcome);
         }
         let run_id = message.from.run_id.to_string();
         let namespace = crate::sim::NAMESPACE.to_owned();
-        let request = Request::Delivered { run_id, subject: message.subject, outcome, namespace };
+        let request = Request::Delivered { run_id, entity: message.entity, outcome, namespace };
         let asker = Asker::Noted { node, life };
         let request = Box::new((message.from.workflow, request).into());
         self.send(Some(node), node, Message::Request { request, asker, hops: 1 });
@@ -187,13 +188,13 @@ impl Sim {
                 self.nodes[node].queues.offer(clock, &key, task);
                 self.drain_queues(node);
             }
-            Message::OfferRefused { run } => {
+            Message::OfferRejected { run } => {
                 let shard = self.shard_of(&run.workflow);
-                self.push_input(node, shard, Input::OfferRefused { run });
+                self.push_input(node, shard, Input::OfferRejected { run });
             }
-            Message::NoRoom(refusal) => {
-                let shard = self.shard_of(&refusal.run.workflow);
-                self.push_input(node, shard, Input::NoRoom(refusal));
+            Message::QueueFull(rejection) => {
+                let shard = self.shard_of(&rejection.run.workflow);
+                self.push_input(node, shard, Input::QueueFull(rejection));
             }
             Message::Poll { key, poller, by, hops } => self.poll_arrives(node, key, *poller, by, hops),
             Message::CancelPoll { by } => {
@@ -204,24 +205,24 @@ impl Sim {
                     self.drain_queues(node);
                 }
             }
-            Message::TaskRefused { key, request } => {
+            Message::TaskRejected { key, request } => {
                 self.route(node, (key.run.workflow, *request).into(), Asker::Nobody, 0);
             }
         }
     }
 
     /// The leader is here, or one forward away.
-    fn route(&mut self, node: usize, request: SubjectRequest, asker: Asker, hops: u32) {
-        let shard = self.shard_of_slot(request.subject().slot());
+    fn route(&mut self, node: usize, request: EntityRequest, asker: Asker, hops: u32) {
+        let shard = self.shard_of_slot(request.entity().slot());
         match self.nodes[node].shells[shard].known_leader {
             Some(leader) if leader == node => {
                 let shell = &mut self.nodes[node].shells[shard];
                 let call = shell.next_call;
                 shell.next_call += 1;
                 shell.calls.insert(call, asker);
-                if let SubjectRequest::Workflow(workflow, request) = &request {
+                if let EntityRequest::Workflow(workflow, request) = &request {
                     self.trace.say(self.now, Some(&workflow.workflow_id), || {
-                        format!("node {node} takes in call {call}: {}", crate::story::request(request))
+                        format!("node {node} takes in call {call}: {}", crate::scenario::request(request))
                     });
                 }
                 self.push_input(node, shard, Input::Request { call, request });
@@ -313,9 +314,9 @@ impl Sim {
         let (key, task) = Task::offered(shard as u16, offer);
         let home = self.home_of(node, &key);
         let sent = home.is_some_and(|home| self.send(Some(node), home, Message::Offer { key, task }));
-        if !sent && self.random.chance(0.7) {
+        if !sent && self.random.rng(0.7) {
             let at = self.now + self.random.millis(1, 2_000);
-            self.agenda.plan(at, Event::Arrive { node, message: Message::OfferRefused { run } });
+            self.agenda.plan(at, Event::Arrive { node, message: Message::OfferRejected { run } });
         }
     }
 
@@ -384,7 +385,7 @@ impl Sim {
             match output {
                 queue::Output::Match(matched) => self.take(node, matched),
                 queue::Output::PollerTimedOut { poller, .. }
-                | queue::Output::PollerRefused { poller, .. } => {
+                | queue::Output::PollerRejected { poller, .. } => {
                     if let Some(by) = self.nodes[node].polls.remove(&poller.id) {
                         self.poll_ends(by, None);
                     }
@@ -394,17 +395,17 @@ impl Sim {
                     let clock = self.nodes[node].clock(self.now);
                     self.nodes[node].queues.workers_absent(clock, &queue);
                 }
-                queue::Output::TaskRefused { queue, task, reason: queue::Refusal::Full } => {
-                    let refusal = queue.has_no_room(task);
-                    let shard = self.shard_of(&refusal.run.workflow);
+                queue::Output::TaskRejected { queue, task, reason: queue::Rejection::Full } => {
+                    let rejection = queue.has_no_room(task);
+                    let shard = self.shard_of(&rejection.run.workflow);
                     if let Some(leader) = self.nodes[node].shells[shard].known_leader {
-                        self.send(Some(node), leader, Message::NoRoom(refusal));
+                        self.send(Some(node), leader, Message::QueueFull(rejection));
                     }
                 }
-                queue::Output::TaskRefused { task, reason, .. } => {
-                    if let Some(request) = task.key.refused(reason) {
+                queue::Output::TaskRejected { task, reason, .. } => {
+                    if let Some(request) = task.key.rejected(reason) {
                         self.coverage.hit("a sticky queue had lost its worker");
-                        let message = Message::TaskRefused { key: task.key, request: Box::new(request) };
+                        let message = Message::TaskRejected { key: task.key, request: Box::new(request) };
                         self.send(Some(node), node, message);
                     }
                 }

@@ -2,7 +2,7 @@
 //!
 //! Everything that can happen is an [`Event`] on the [`Agenda`]; the loop takes the earliest, carries it
 //! out, and that plans others. There is one thread, one source of chance and no real time, so a seed
-//! tells the same story for ever. First the safety phase with all faults, then faults end and everything
+//! tells the same scenario for ever. First the safety phase with all faults, then faults end and everything
 //! has to come to its expected end within a bounded time.
 
 use std::{sync::Arc, time::Duration};
@@ -264,7 +264,7 @@ impl Sim {
 
     /// A draw that only succeeds while faults may happen.
     pub fn strikes(&mut self, probability: f64) -> bool {
-        self.is_faulty() && self.random.chance(probability)
+        self.is_faulty() && self.random.rng(probability)
     }
 
     fn is_done(&self) -> bool {
@@ -348,9 +348,9 @@ fn doubled(message: &Message) -> Option<Message> {
             Some(Message::Request { request: request.clone(), asker: Asker::Nobody, hops: *hops })
         }
         Message::Offer { .. }
-        | Message::OfferRefused { .. }
-        | Message::NoRoom(_)
-        | Message::TaskRefused { .. } => Some(message.clone()),
+        | Message::OfferRejected { .. }
+        | Message::QueueFull(_)
+        | Message::TaskRejected { .. } => Some(message.clone()),
         Message::Poll { .. } | Message::CancelPoll { .. } => None,
     }
 }

@@ -1,20 +1,18 @@
 //! Activities that run on their own in the simulation: clients start one each, asking until they are answered,
 //! and then ask until they hear how it ended. Workers say what they have to say once, perhaps late; what gets
-//! lost is left to time-outs and retries.
+//! lost is left to timeouts and retries.
 
 use std::time::Duration;
 
 use everlog_engine::{
     base::{reject::Reject, time::proto_duration, token::TaskToken},
-    runs::{
-        reply::Reply,
-        standalone::{
-            Kind, Standalone, StandaloneKey,
-            request::{Asked, AttemptRef, StandaloneRequest, Until},
-            state::Status,
-        },
-    },
     shard::World,
+    standalone::{
+        Kind, Standalone, StandaloneKey,
+        request::{Asked, AttemptRef, StandaloneRequest, Until},
+        state::Status,
+    },
+    workflow::reply::Reply,
 };
 use everlog_proto::api::{
     common::v1::{ActivityType, RetryPolicy},
@@ -97,7 +95,7 @@ impl WantedActivity {
             activity_type: Some(ActivityType { name: "alone".into() }),
             task_queue: Some(TaskQueue { name: QUEUE.into(), ..TaskQueue::default() }),
             start_to_close_timeout: Some(proto_duration(start_to_close)),
-            start_delay: random.chance(0.3).then(|| proto_duration(random.millis(100, 4_000))),
+            start_delay: random.rng(0.3).then(|| proto_duration(random.millis(100, 4_000))),
             retry_policy: Some(policy),
             ..StartActivityExecutionRequest::default()
         };
@@ -108,10 +106,10 @@ impl WantedActivity {
             start_to_close,
             start,
             run_id: None,
-            is_cancelled: random.chance(0.2),
+            is_cancelled: random.rng(0.2),
             cancel_acknowledged: false,
             attempts: Vec::new(),
-            is_awaited: random.chance(0.6),
+            is_awaited: random.rng(0.6),
             told: None,
         }
     }

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use everlog_engine::{
     base::{codec::Proto, reject::Reject, time::Time},
-    runs::{
+    shard::World,
+    standalone::{
+        Kind, Standalone, StandaloneKey,
+        request::{Asked, StandaloneRequest, Until},
+        state::Status,
+    },
+    workflow::{
         message::{Message as Carried, Outcome},
         nexus::{
             Call, CallOf, Outcome as Called, Owed,
             callback::{Completion, End, OperationRef},
         },
         reply::Reply,
-        standalone::{
-            Kind, Standalone, StandaloneKey,
-            request::{Asked, StandaloneRequest, Until},
-            state::Status,
-        },
     },
-    shard::World,
 };
 use everlog_proto::api::{
     common::v1::Payload, failure::v1::Failure, workflowservice::v1::StartNexusOperationExecutionRequest,
@@ -64,7 +64,7 @@ pub fn draw(random: &mut Random) -> Vec<WantedOperation> {
 impl WantedOperation {
     fn draw(number: usize, random: &mut Random) -> WantedOperation {
         let id = format!("operation-{number}");
-        let operation = if random.chance(0.5) { AT_ONCE } else { LATER };
+        let operation = if random.rng(0.5) { AT_ONCE } else { LATER };
         WantedOperation {
             key: StandaloneKey::new(Kind::Operation, NAMESPACE, &id),
             start: StartNexusOperationExecutionRequest {
@@ -78,7 +78,7 @@ impl WantedOperation {
             },
             failures: *random.pick(&[0, 0, 1, 2]),
             run_id: None,
-            is_terminated: random.chance(0.2),
+            is_terminated: random.rng(0.2),
             termination_settled: false,
             callback: None,
             is_taken: false,

@@ -10,7 +10,7 @@ use everlog_engine::{
         token::{TaskToken, TokenTask},
     },
     queue::{Poller, QueueKey, QueueKind},
-    runs::{
+    workflow::{
         reply::Reply,
         request::{ActivityRef, Namespaces, Request},
     },
@@ -202,7 +202,7 @@ impl Sim {
             return;
         }
         let now = self.now;
-        let patience = self.random.millis(4_000, 12_000);
+        let timeout = self.random.millis(4_000, 12_000);
         let process = &mut self.workers[worker];
         let poll = process.next_poll;
         process.next_poll += 1;
@@ -214,12 +214,12 @@ impl Sim {
         let poller = Box::new(Poller {
             identity: process.identity(),
             request_id: format!("{worker}.{life}.{slot}.{poll}"),
-            deadline: Some(now + patience),
+            deadline: Some(now + timeout),
             ..Poller::default()
         });
         let node = self.random.below(self.nodes.len());
         self.send(None, node, Message::Poll { key, poller, by, hops: 0 });
-        self.agenda.plan(now + patience, Event::PollTimeout { worker, life, slot, poll });
+        self.agenda.plan(now + timeout, Event::PollTimeout { worker, life, slot, poll });
     }
 
     pub fn poll_timed_out(&mut self, worker: usize, life: u64, slot: usize, poll: u64) {
@@ -319,7 +319,7 @@ impl Sim {
         };
         let slow = self.strikes(self.settings.task_slow);
         if slow {
-            self.coverage.hit("a workflow task was answered after its time-out");
+            self.coverage.hit("a workflow task was answered after its timeout");
         }
         let (low, high) = if slow { (4_000, 14_000) } else { (0, 40) };
         let job = WorkflowJob { token, response, events };
@@ -420,7 +420,7 @@ impl Sim {
         let completion = self.records.completions.len();
         let run_id = token.run.run_id.to_string();
         let closes = closes(&advance.commands);
-        let (inline, inlines) = (self.settings.inline_tasks, self.random.chance(0.7));
+        let (inline, inlines) = (self.settings.inline_tasks, self.random.rng(0.7));
         let process = &mut self.workers[worker];
         if closes {
             process.cache.remove(&run_id);
@@ -523,7 +523,7 @@ impl Sim {
         }
         let fails = task.attempt <= spec.failures || self.strikes(self.settings.activity_failed);
         let slow = self.strikes(self.settings.activity_slow);
-        let heartbeats = spec.heartbeats && (spec.endless || self.random.chance(0.7));
+        let heartbeats = spec.heartbeats && (spec.endless || self.random.rng(0.7));
         let heartbeats_left = match (heartbeats, spec.endless) {
             (false, _) => 0,
             (true, true) => HEARTBEATS_MAX,
@@ -638,8 +638,8 @@ impl Sim {
                 self.completed(worker, completion, token, closes, told, outcome);
             }
             Some(Job::Resulting { result }) => {
-                if let Outcome::Refused { .. } = &outcome {
-                    self.coverage.hit("an activity's completion was refused");
+                if let Outcome::Rejected { .. } = &outcome {
+                    self.coverage.hit("an activity's completion was rejected");
                 }
                 self.records.results[result].ended = Some(Ended::of(&outcome));
             }
@@ -649,8 +649,8 @@ impl Sim {
                     Outcome::Done { reply: Reply::Heartbeat { cancel_requested: true, .. }, .. } => {
                         activity.end = End::Cancel;
                     }
-                    Outcome::Refused { .. } => {
-                        self.coverage.hit("a heartbeat was refused");
+                    Outcome::Rejected { .. } => {
+                        self.coverage.hit("a heartbeat was rejected");
                         return;
                     }
                     _ => {}
@@ -675,7 +675,7 @@ impl Sim {
         self.records.completions[completion].ended = Some(Ended::of(&outcome));
         let Outcome::Done { reply: Reply::Completed(reply), events } = outcome else {
             if closes {
-                self.coverage.hit("a completion that closes was refused or got lost");
+                self.coverage.hit("a completion that closes was rejected or got lost");
             }
             self.workers[worker].cache.remove(&*token.run.run_id);
             return;

@@ -37,7 +37,7 @@ impl RunState {
         let ticket = self.ticket(Series::Activity);
         let inner = &mut *self.inner.borrow_mut();
         inner.last_call = LastCall::new(format!("local({})", call.name), Some(call.at));
-        if !ticket.refused {
+        if !ticket.rejected {
             let what = format!("local activity {}", call.name);
             let task = LocalTask { seq: ticket.seq, call, options };
             inner.add_slot(ticket.seq, what, Phase::LocalWaiting(Box::new(task)));
@@ -63,7 +63,7 @@ impl RunState {
 
     pub(crate) fn poll_slot(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<Resolution, Cancelled>> {
         let inner = &mut *self.inner.borrow_mut();
-        if ticket.refused {
+        if ticket.rejected {
             return Poll::Ready(Err(Cancelled));
         }
         let Some(slot) = inner.slots.get_mut(&ticket.seq) else { return Poll::Pending };
@@ -94,7 +94,7 @@ impl RunState {
                 Some(Phase::Issued { kind: Kind::Child { is_started: true, .. }, .. }) => {
                     return Poll::Ready(Ok(()));
                 }
-                Some(Phase::Done(Resolution::Refused(error))) => {
+                Some(Phase::Done(Resolution::Rejected(error))) => {
                     return Poll::Ready(Err(CallError::Other((**error).clone())));
                 }
                 Some(Phase::Done(_)) => return Poll::Ready(Ok(())),
@@ -375,7 +375,7 @@ impl RunState {
     fn ticket(&self, series: Series) -> Ticket {
         let shielded = self.shields.get() > 0;
         let inner = &mut *self.inner.borrow_mut();
-        Ticket { seq: inner.counters.next(series), shielded, refused: inner.cancelled && !shielded }
+        Ticket { seq: inner.counters.next(series), shielded, rejected: inner.cancelled && !shielded }
     }
 
     /// Adds a command that begins something.
@@ -389,7 +389,7 @@ impl RunState {
         let ticket = self.ticket(series);
         let inner = &mut *self.inner.borrow_mut();
         inner.last_call = LastCall::new(what.clone(), Some(at));
-        if !ticket.refused {
+        if !ticket.rejected {
             inner.push(make(ticket.seq));
             inner.add_slot(ticket.seq, what, Phase::Queued);
         }

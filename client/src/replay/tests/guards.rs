@@ -166,7 +166,7 @@ mod reading {
     }
 
     #[test]
-    fn an_event_of_an_unknown_kind_is_refused_unless_it_may_be_ignored() {
+    fn an_event_of_an_unknown_kind_is_rejected_unless_it_may_be_ignored() {
         let mut sim = Sim::new(takes_a_number, 7);
         sim.task();
         sim.signal("any", ());

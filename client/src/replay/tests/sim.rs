@@ -332,7 +332,7 @@ impl Sim {
             Command::CancelTimer { seq } => {
                 assert!(
                     !self.has_fired(seq.number),
-                    "the server refuses to cancel timer {seq}, which has fired"
+                    "the server rejects to cancel timer {seq}, which has fired"
                 );
                 self.add(
                     EventType::TimerCanceled,

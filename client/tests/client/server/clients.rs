@@ -14,7 +14,7 @@ async fn sleeper(cx: &Cx) -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs a server: EVERLOG_TEST_ADDRESS"]
-async fn a_start_may_be_repeated_and_a_second_one_is_refused_with_the_first_ones_run() {
+async fn a_start_may_be_repeated_and_a_second_one_is_rejected_with_the_first_ones_run() {
     let client = connect("start").await;
     let id = format!("start-{}", uuid());
     let start = client.start(sleeper, ()).id(&id).memo("why", "a test");

@@ -77,7 +77,7 @@ fn positive(change: &i64) -> Result<(), String> {
 
 #[tokio::test]
 #[ignore = "needs a server: EVERLOG_TEST_ADDRESS"]
-async fn updates_are_refused_or_answered() {
+async fn updates_are_rejected_or_answered() {
     let client = connect("account").await;
     for cached in [100, 0] {
         with_worker(&client, |w| w.workflow(account).cached_runs(cached), async {
@@ -86,8 +86,8 @@ async fn updates_are_refused_or_answered() {
             assert_eq!(first.unwrap(), 101);
             let handle = client.handle::<account>(&id);
             for round in 1..10 {
-                let refused = handle.update::<i64>("change", -round).await.unwrap_err();
-                assert_eq!(refused.to_string(), format!("{} is not positive", -round));
+                let rejected = handle.update::<i64>("change", -round).await.unwrap_err();
+                assert_eq!(rejected.to_string(), format!("{} is not positive", -round));
                 assert_eq!(handle.update::<i64>("change", 1).await.unwrap(), 101 + round);
             }
             handle.send(()).await.unwrap();

@@ -16,15 +16,15 @@ pub(crate) async fn connect(queue: &str) -> Client {
     Client::connect(address).queue(queue).deadline(Duration::from_secs(30)).await.expect("the server answers")
 }
 
-/// Runs `story` while a worker that `set_up` prepares serves the client's queue. The worker must stop
-/// cleanly when the story ends.
+/// Runs `scenario` while a worker that `set_up` prepares serves the client's queue. The worker must stop
+/// cleanly when the scenario ends.
 pub(crate) async fn with_worker<T>(
     client: &Client,
     set_up: impl FnOnce(Worker) -> Worker,
-    story: impl Future<Output = T>,
+    scenario: impl Future<Output = T>,
 ) -> T {
-    let run = set_up(Worker::new(client, client.queue())).run_during(story);
-    tokio::time::timeout(TEST_MAX, run).await.expect("the story ends in time").expect("the worker runs")
+    let run = set_up(Worker::new(client, client.queue())).run_during(scenario);
+    tokio::time::timeout(TEST_MAX, run).await.expect("the scenario ends in time").expect("the worker runs")
 }
 
 /// Asks again until the answer is the one that is waited for.

@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// The real server's name for "all namespaces, and the cluster" (common/authorization/default_jwt_claim_mapper.go).
+/// Temporal's name for "all namespaces, and the cluster" (common/authorization/default_jwt_claim_mapper.go).
 const SYSTEM: &str = "temporal-system";
 
 /// A caller whose credential was checked.

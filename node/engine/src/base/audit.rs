@@ -18,7 +18,7 @@ const VERSION: u8 = 1;
 /// Callers choose these texts.
 const TEXT_BYTES_MAX: usize = 1_000;
 
-/// A call that changed something, or was refused.
+/// A call that changed something, or was rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Act {
     pub principal: Principal,
@@ -27,7 +27,7 @@ pub struct Act {
     pub operation: String,
     pub namespace: String,
     /// Such as `workflow order-7`.
-    pub subject: String,
+    pub entity: String,
     pub outcome: String,
 }
 
@@ -43,8 +43,8 @@ impl Act {
     /// The same with the result of its decision.
     pub fn decided(self, has_changed: bool, reject: Option<&Reject>) -> Act {
         let outcome = match (reject, has_changed) {
-            (Some(reject), true) => format!("done, refused: {}", variant(reject)),
-            (Some(reject), false) => format!("refused: {}", variant(reject)),
+            (Some(reject), true) => format!("done, rejected: {}", variant(reject)),
+            (Some(reject), false) => format!("rejected: {}", variant(reject)),
             (None, true) => "done".to_owned(),
             // A repetition, or an update that a worker is still to decide.
             (None, false) => "accepted".to_owned(),
@@ -53,7 +53,7 @@ impl Act {
     }
 
     pub fn shortened(mut self) -> Act {
-        for text in [&mut self.principal.name, &mut self.namespace, &mut self.subject, &mut self.outcome] {
+        for text in [&mut self.principal.name, &mut self.namespace, &mut self.entity, &mut self.outcome] {
             text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
             text.shrink_to_fit();
         }
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn an_envelope_is_read_as_it_was() {
-        let act = Act { operation: "Signal".into(), subject: "workflow w".into(), ..Act::default() };
+        let act = Act { operation: "Signal".into(), entity: "workflow w".into(), ..Act::default() };
         let envelope = Envelope { at: Time(7), acts: vec![act], expired: vec![(64, Time(3))] };
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/envelope-1.bin");
         let stored = crate::testing::golden_file(path, || envelope.around(b"entry"));

@@ -1,4 +1,4 @@
-//! Facts about event types that several verbs lean on.
+//! Records about event types that several verbs lean on.
 
 use everlog_proto::api::{
     enums::v1::EventType,

@@ -1,4 +1,4 @@
-//! Durations as users of the real server write them: `1h30m`, `1.5s`, `2d`, `300ms`.
+//! Durations as users of Temporal write them: `1h30m`, `1.5s`, `2d`, `300ms`.
 
 const NANOSECOND: i64 = 1;
 const MICROSECOND: i64 = 1_000 * NANOSECOND;

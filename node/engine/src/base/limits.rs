@@ -1,4 +1,4 @@
-//! Every bound has a name, its unit last. The values are the real server's defaults, and each carries the
+//! Every bound has a name, its unit last. The values are Temporal's defaults, and each carries the
 //! dynamic-config key under which users know it. Which of them users may change is the node's to say, and
 //! which are checked yet those of `docs/configuration.md`.
 
@@ -51,7 +51,7 @@ pub struct Limits {
     pub workflow_task_timeout_max: Duration,
     /// `history.workflowTaskRetryMaxInterval`
     pub workflow_task_retry_interval_max: Duration,
-    /// `history.workflowTaskCriticalAttempts` and beyond: the time-out grows with each further attempt.
+    /// `history.workflowTaskCriticalAttempts` and beyond: the timeout grows with each further attempt.
     pub workflow_task_attempts_before_backoff: i32,
     /// `system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute`: so many workflow tasks fail in a row
     /// before `TemporalReportedProblems` says so. Zero is never.
@@ -82,7 +82,7 @@ pub struct Limits {
     pub retention: Duration,
     /// Whether it goes then. While the time is in doubt, it is kept for longer.
     pub deletes_closed: bool,
-    /// The cluster's feature level. A decision may yield no fact that came with a later one.
+    /// The cluster's feature level. A decision may yield no record that came with a later one.
     pub feature_level: u32,
     /// How many attempts of activities may run at once, by the name of their queue.
     pub queue_concurrency: Arc<BTreeMap<String, u32>>,

@@ -24,7 +24,7 @@ impl Schema for Unknown {
 }
 
 /// Whether more than so many levels of messages are in a message. What is malformed has no levels: its decoder
-/// refuses it.
+/// rejects it.
 pub fn is_deeper<S: Schema>(mut message: &[u8], levels: usize, schema: &S) -> bool {
     // A level takes two bytes at least: a key and a length.
     if message.len() < 2 * (levels + 1) {

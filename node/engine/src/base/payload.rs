@@ -28,7 +28,7 @@ pub(crate) fn text(text: &str) -> Payloads {
     Payloads { payloads: vec![json(quoted(text))] }
 }
 
-/// A text as JSON, byte for byte as Go writes it: the real server's payloads are made so.
+/// A text as JSON, byte for byte as Go writes it: Temporal's payloads are made so.
 pub(crate) fn quoted(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
     json.push('"');

@@ -39,16 +39,16 @@ pub enum Reject {
     /// Ask again: the answer depends on a leader that is being replaced.
     Unavailable(String),
     Unimplemented(String),
-    /// A transition failed its own check. The request is refused, the log stays clean.
+    /// A transition failed its own check. The request is rejected, the log stays clean.
     Internal(String),
     /// Too many updates are under way.
     TooManyUpdates(String),
     /// The workflow closed before it accepted the update.
     UpdateAborted,
-    /// An update with a start: the start was refused.
-    StartRefused(Box<Reject>),
-    /// An update with a start: the update was refused, whether or not a workflow was started for it.
-    UpdateRefused {
+    /// An update with a start: the start was rejected.
+    StartRejected(Box<Reject>),
+    /// An update with a start: the update was rejected, whether or not a workflow was started for it.
+    UpdateRejected {
         reject: Box<Reject>,
         started: bool,
     },
@@ -66,7 +66,7 @@ pub enum Reject {
     OutOfRange(String),
 }
 
-/// The texts of the real server that more than one verb needs.
+/// The texts of Temporal that more than one verb needs.
 impl Reject {
     pub fn workflow_not_found(workflow_id: &str) -> Reject {
         Reject::NotFound(format!("workflow not found for ID: {workflow_id}"))

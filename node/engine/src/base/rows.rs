@@ -17,7 +17,7 @@ use crate::base::{
 #[repr(u8)]
 pub enum Kind {
     /// What is set apart, and why.
-    Apart = b'A',
+    Quarantine = b'A',
     /// Workflow id to its latest run.
     Current = b'C',
     /// The state of a worker deployment.
@@ -115,7 +115,7 @@ pub enum ApplyError {
     Codec(#[from] CodecError),
 }
 
-/// Refuses a change that follows another version than the state has.
+/// Rejects a change that follows another version than the state has.
 pub(crate) fn check_version(whose: &dyn Debug, expected: u64, found: u64) -> Result<(), ApplyError> {
     if found == expected {
         return Ok(());

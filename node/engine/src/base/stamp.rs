@@ -21,7 +21,7 @@ impl<'a> Stamp<'a> {
     }
 
     /// The next number of this stamp's stream (SplitMix64).
-    pub fn chance(&self) -> u64 {
+    pub fn rng(&self) -> u64 {
         let drawn = self.drawn.get() + 1;
         self.drawn.set(drawn);
         mix(self.seed.wrapping_add(drawn.wrapping_mul(0x9E37_79B9_7F4A_7C15)))
@@ -30,13 +30,13 @@ impl<'a> Stamp<'a> {
     /// A version-4 UUID from this stamp's stream and its time: the seed alone has too few bits for ids that
     /// must never meet.
     pub fn uuid(&self) -> String {
-        let high = (self.chance() & 0xFFFF_FFFF_FFFF_0FFF) | 0x4000;
-        uuid_of(high, mix(self.chance() ^ mix(self.now.0 as u64)))
+        let high = (self.rng() & 0xFFFF_FFFF_FFFF_0FFF) | 0x4000;
+        uuid_of(high, mix(self.rng() ^ mix(self.now.0 as u64)))
     }
 
     /// The id of a run that begins now.
     pub fn run_id(&self) -> String {
-        uuid_v7(self.now, mix(self.chance() ^ mix(self.now.0 as u64)))
+        uuid_v7(self.now, mix(self.rng() ^ mix(self.now.0 as u64)))
     }
 }
 

@@ -104,7 +104,7 @@ pub fn proto_duration(duration: Duration) -> prost_types::Duration {
 /// Longer durations are cut to this: a hundred years.
 pub const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-/// What is wrong with a duration, in the real server's words. None at all is fine.
+/// What is wrong with a duration, in Temporal's words. None at all is fine.
 pub fn fault(duration: Option<&prost_types::Duration>) -> Option<&'static str> {
     let duration = duration?;
     match (duration.seconds.signum(), duration.nanos.signum()) {
@@ -114,7 +114,7 @@ pub fn fault(duration: Option<&prost_types::Duration>) -> Option<&'static str> {
     }
 }
 
-/// Whether the API would refuse this duration as negative.
+/// Whether the API would reject this duration as negative.
 pub fn is_negative(duration: Option<&prost_types::Duration>) -> bool {
     duration.is_some_and(|duration| duration.seconds < 0 || duration.nanos < 0)
 }

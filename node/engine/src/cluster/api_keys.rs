@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Fact, Reply};
+use super::{Cluster, Record, Reply};
 use crate::base::{access::Permission, codec, reject::Reject, time::Time};
 
 const KEYS_MAX: usize = 10_000;
@@ -20,7 +20,7 @@ pub struct ApiKey {
     pub expires: Time,
 }
 
-pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Record>, Reply), Reject> {
     let is_plain = key.name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
     if !is_plain || key.name.is_empty() || codec::size(key) > KEY_BYTES_MAX {
         let why = format!(
@@ -38,13 +38,13 @@ pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Fact>, Repl
     if cluster.api_keys.len() >= KEYS_MAX {
         return Err(Reject::FailedPrecondition(format!("there are {KEYS_MAX} keys already")));
     }
-    Ok((vec![Fact::ApiKey(key.clone())], Reply::Done))
+    Ok((vec![Record::ApiKey(key.clone())], Reply::Done))
 }
 
-pub(super) fn revoke(cluster: &Cluster, name: &str) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn revoke(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, Reply), Reject> {
     let key =
         cluster.api_keys.get(name).ok_or_else(|| Reject::NotFound(format!("there is no key {name}")))?;
-    Ok((vec![Fact::ApiKeyRevoked { name: key.name.clone() }], Reply::Done))
+    Ok((vec![Record::ApiKeyRevoked { name: key.name.clone() }], Reply::Done))
 }
 
 impl Cluster {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Cluster, Fact, Reply, SearchAttribute,
+    Cluster, Record, Reply, SearchAttribute,
     namespace::{Namespace, put},
 };
 use crate::{
@@ -33,7 +33,7 @@ pub(super) fn add(
     cluster: &Cluster,
     namespace: &str,
     attributes: &BTreeMap<String, i32>,
-) -> Result<(Vec<Fact>, Reply), Reject> {
+) -> Result<(Vec<Record>, Reply), Reject> {
     let before = find(cluster, namespace, attributes.is_empty())?;
     let mut namespace = (**before).clone();
     for (name, value_type) in attributes {
@@ -46,7 +46,7 @@ pub(super) fn add(
         let Some(value_type) = ValueType::from_api(*value_type) else {
             return Err(invalid(format!("Unknown search attribute type: {value_type}.")));
         };
-        // As in the real server, an attribute that is there already is left alone, whatever its type.
+        // As in Temporal, an attribute that is there already is left alone, whatever its type.
         if !namespace.search_attributes.contains_key(name) {
             let field = free_field(&namespace.search_attributes, value_type)?;
             let attribute = SearchAttribute { value_type: value_type.api(), field };
@@ -60,7 +60,7 @@ pub(super) fn remove(
     cluster: &Cluster,
     namespace: &str,
     attributes: &[String],
-) -> Result<(Vec<Fact>, Reply), Reject> {
+) -> Result<(Vec<Record>, Reply), Reject> {
     let before = find(cluster, namespace, attributes.is_empty())?;
     let mut namespace = (**before).clone();
     for name in attributes {

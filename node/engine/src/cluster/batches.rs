@@ -18,7 +18,7 @@ use everlog_proto::api::{
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Fact, Reply};
+use super::{Cluster, Record, Reply};
 use crate::base::{codec::Proto, reject::Reject, stamp::Stamp, time::Time};
 
 /// Batches of one namespace that are kept; the oldest that have ended give way.
@@ -29,7 +29,7 @@ pub const BATCHES_BYTES_MAX: usize = 16 << 20;
 /// By namespace id and job id.
 pub type Batches = BTreeMap<(String, String), Arc<Batch>>;
 
-/// Stored as it is, in facts and in snapshots: frozen.
+/// Stored as it is, in records and in snapshots: frozen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
     pub namespace_id: String,
@@ -105,7 +105,7 @@ pub(super) fn start(
     request: &StartBatchOperationRequest,
     running_max: usize,
     stamp: &Stamp<'_>,
-) -> Result<(Vec<Fact>, Reply), Reject> {
+) -> Result<(Vec<Record>, Reply), Reject> {
     let own: Vec<&Arc<Batch>> = of_namespace(cluster, namespace_id).collect();
     if own.iter().filter(|batch| batch.is_running()).count() >= running_max {
         return Err(Reject::ConcurrentBatches("Max concurrent batch operations is reached".into()));
@@ -118,14 +118,14 @@ pub(super) fn start(
     let too_many = (own.len() + 1).saturating_sub(BATCHES_MAX);
     let mut bytes =
         request.encoded_len() + own.iter().map(|batch| batch.request.encoded_len()).sum::<usize>();
-    let mut facts = Vec::new();
+    let mut records = Vec::new();
     for (place, batch) in ended.iter().enumerate() {
         if place < too_many
             || bytes > BATCHES_BYTES_MAX
             || batch.keep_until.is_some_and(|until| until <= stamp.now)
         {
             bytes -= batch.request.encoded_len();
-            facts.push(forgotten(batch));
+            records.push(forgotten(batch));
         }
     }
     if bytes > BATCHES_BYTES_MAX {
@@ -147,8 +147,8 @@ pub(super) fn start(
         page: None,
         keep_until: None,
     };
-    facts.push(Fact::Batch(Box::new(batch)));
-    Ok((facts, Reply::Done))
+    records.push(Record::Batch(Box::new(batch)));
+    Ok((records, Reply::Done))
 }
 
 pub(super) fn stop(
@@ -156,16 +156,20 @@ pub(super) fn stop(
     namespace_id: &str,
     job_id: &str,
     stamp: &Stamp<'_>,
-) -> Result<(Vec<Fact>, Reply), Reject> {
+) -> Result<(Vec<Record>, Reply), Reject> {
     let batch = find(cluster, namespace_id, job_id)?;
     if !batch.is_running() {
         return Err(Reject::already_completed());
     }
     let moved = ended(cluster, Moved::from_batch(batch), State::Failed, stamp);
-    Ok((vec![Fact::BatchMoved(moved)], Reply::Done))
+    Ok((vec![Record::BatchMoved(moved)], Reply::Done))
 }
 
-pub(super) fn step(cluster: &Cluster, step: &Step, stamp: &Stamp<'_>) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn step(
+    cluster: &Cluster,
+    step: &Step,
+    stamp: &Stamp<'_>,
+) -> Result<(Vec<Record>, Reply), Reject> {
     let batch = find(cluster, &step.namespace_id, &step.job_id)?;
     if !batch.is_running() || batch.run_id != step.run_id || batch.cursor != step.from {
         return Err(Reject::already_completed());
@@ -188,7 +192,7 @@ pub(super) fn step(cluster: &Cluster, step: &Step, stamp: &Stamp<'_>) -> Result<
         }
         _ => return Err(Reject::already_completed()),
     }
-    Ok((vec![Fact::BatchMoved(moved)], Reply::Done))
+    Ok((vec![Record::BatchMoved(moved)], Reply::Done))
 }
 
 fn ended(cluster: &Cluster, moved: Moved, state: State, stamp: &Stamp<'_>) -> Moved {
@@ -237,12 +241,12 @@ pub(super) fn forget(cluster: &mut Cluster, namespace_id: &str, job_id: &str) {
     cluster.batches.remove(&key(namespace_id, job_id));
 }
 
-fn forgotten(batch: &Batch) -> Fact {
-    Fact::BatchForgotten { namespace_id: batch.namespace_id.clone(), job_id: batch.job_id.clone() }
+fn forgotten(batch: &Batch) -> Record {
+    Record::BatchForgotten { namespace_id: batch.namespace_id.clone(), job_id: batch.job_id.clone() }
 }
 
-/// Facts that forget the batches of a namespace that is gone.
-pub(super) fn purge(cluster: &Cluster, namespace_id: &str) -> Vec<Fact> {
+/// Records that forget the batches of a namespace that is gone.
+pub(super) fn purge(cluster: &Cluster, namespace_id: &str) -> Vec<Record> {
     of_namespace(cluster, namespace_id).map(|batch| forgotten(batch)).collect()
 }
 

@@ -11,7 +11,7 @@ use everlog_proto::api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Fact, Reply};
+use super::{Cluster, Record, Reply};
 use crate::base::{codec::Proto, reject::Reject, stamp::Stamp, time::Time};
 
 /// Endpoints of one cluster; each costs every node some memory.
@@ -23,7 +23,7 @@ pub struct Endpoint {
     /// Counts the changes from 1: whoever changes it says which version was seen.
     pub version: i64,
     pub spec: EndpointSpec,
-    /// The real server forgets it with the first change, and so do we: descriptions are compared.
+    /// Temporal forgets it with the first change, and so do we: descriptions are compared.
     pub created: Option<Time>,
     pub modified: Option<Time>,
 }
@@ -87,13 +87,13 @@ pub(super) fn delete(cluster: &Cluster, id: &str) -> Decided {
     if !cluster.endpoints.contains_key(id) {
         return Err(Reject::NotFound(format!("error deleting nexus endpoint with ID: {id}")));
     }
-    Ok((vec![Fact::EndpointDeleted { id: id.to_owned() }], Reply::Done))
+    Ok((vec![Record::EndpointDeleted { id: id.to_owned() }], Reply::Done))
 }
 
-type Decided = Result<(Vec<Fact>, Reply), Reject>;
+type Decided = Result<(Vec<Record>, Reply), Reject>;
 
 fn decided(endpoint: Endpoint) -> Decided {
-    Ok((vec![Fact::Endpoint(endpoint.clone())], Reply::Endpoint(Box::new(endpoint))))
+    Ok((vec![Record::Endpoint(endpoint.clone())], Reply::Endpoint(Box::new(endpoint))))
 }
 
 fn already_registered(doing: &str, name: &str) -> Reject {

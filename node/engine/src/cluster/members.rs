@@ -8,11 +8,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, FEATURE_LEVEL, Fact, MEMBERS_MAX, NODES_MAX, Reply, ShardPlacement};
+use super::{Cluster, FEATURE_LEVEL, MEMBERS_MAX, NODES_MAX, Record, Reply, ShardPlacement};
 use crate::base::{reject::Reject, stamp::Stamp, time::Time};
 
 pub type NodeId = u64;
-type Decided = Result<(Vec<Fact>, Reply), Reject>;
+type Decided = Result<(Vec<Record>, Reply), Reject>;
 
 /// Of a name or an address.
 const TEXT_BYTES_MAX: usize = 300;
@@ -87,21 +87,21 @@ impl Cluster {
     }
 }
 
-/// The facts that make a new cluster of this one's state: with one node, and with any number of shards.
-pub fn refound(cluster: &Cluster, node: NodeInfo, shards: u16, now: Time) -> Vec<Fact> {
+/// The records that make a new cluster of this one's state: with one node, and with any number of shards.
+pub fn force_new_cluster(cluster: &Cluster, node: NodeInfo, shards: u16, now: Time) -> Vec<Record> {
     let founded =
-        Fact::Founded { cluster_id: cluster.id.clone(), feature_level: cluster.feature_level, shards };
+        Record::Founded { cluster_id: cluster.id.clone(), feature_level: cluster.feature_level, shards };
     let removed = cluster.active_members().map(|member| in_state(member, MemberState::Removed));
     let voters = vec![[node.id].into(); shards.into()];
-    let placed = Fact::Placed(ShardPlacement { voters, replicas: cluster.placement.replicas });
-    let first = Fact::Member(Member { info: node, state: MemberState::Voter, joined: now });
+    let placed = Record::Placed(ShardPlacement { voters, replicas: cluster.placement.replicas });
+    let first = Record::Member(Member { info: node, state: MemberState::Voter, joined: now });
     removed.chain([founded, first, placed]).collect()
 }
 
 pub(super) fn enroll(cluster: &Cluster, voters: &[NodeInfo], stamp: &Stamp) -> Decided {
     voters.iter().try_for_each(|node| check(cluster, node))?;
     let voter = |node: &NodeInfo| {
-        Fact::Member(Member { info: node.clone(), state: MemberState::Voter, joined: stamp.now })
+        Record::Member(Member { info: node.clone(), state: MemberState::Voter, joined: stamp.now })
     };
     Ok((voters.iter().filter(|_| cluster.members.is_empty()).map(voter).collect(), Reply::Done))
 }
@@ -112,7 +112,7 @@ pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], stamp: &
         return Err(Reject::Unavailable("the cluster does not know its members yet".into()));
     };
     if cluster.members.len() >= MEMBERS_MAX {
-        return Err(refuse(format!("the cluster has had {MEMBERS_MAX} members, which is the limit")));
+        return Err(reject(format!("the cluster has had {MEMBERS_MAX} members, which is the limit")));
     }
     let (replaced, others): (Vec<&Member>, Vec<&Member>) = cluster
         .members
@@ -121,26 +121,26 @@ pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], stamp: &
         .partition(|member| is_alike(&member.info, node));
     let is_nowhere = |address: &str| address.starts_with("0.0.0.0:") || address.starts_with("[::]:");
     if let Some(other) = others.iter().find(|other| is_nowhere(&other.info.peer_address)) {
-        return Err(refuse(format!(
+        return Err(reject(format!(
             "node {} names no address: start it with `peer.advertise`",
             other.info.id
         )));
     }
     if others.len() >= NODES_MAX {
-        return Err(refuse(format!("the cluster has {NODES_MAX} nodes, which is the limit")));
+        return Err(reject(format!("the cluster has {NODES_MAX} nodes, which is the limit")));
     }
-    let mut facts = Vec::new();
+    let mut records = Vec::new();
     for old in replaced {
         let NodeInfo { id, name, peer_address, .. } = &old.info;
         if live.contains(id) {
-            return Err(refuse(format!("node {id} has the name {name}, and is alive at {peer_address}")));
+            return Err(reject(format!("node {id} has the name {name}, and is alive at {peer_address}")));
         }
         check_quorum_without(cluster, old, live)?;
-        facts.push(in_state(old, MemberState::Leaving));
+        records.push(in_state(old, MemberState::Leaving));
     }
     let info = NodeInfo { id, ..node.clone() };
-    facts.push(Fact::Member(Member { info, state: MemberState::Learner, joined: stamp.now }));
-    Ok((facts, Reply::Joined(id)))
+    records.push(Record::Member(Member { info, state: MemberState::Learner, joined: stamp.now }));
+    Ok((records, Reply::Joined(id)))
 }
 
 pub(super) fn announce(cluster: &Cluster, node: &NodeInfo) -> Decided {
@@ -150,10 +150,10 @@ pub(super) fn announce(cluster: &Cluster, node: &NodeInfo) -> Decided {
     // A node without a name goes by its address, which a member that has moved too may still be listed at.
     let is_named = node.name != node.peer_address;
     if let Some(other) = others.find(|other| is_named && other.info.name == node.name) {
-        return Err(refuse(format!("node {} has the name {} already", other.info.id, node.name)));
+        return Err(reject(format!("node {} has the name {} already", other.info.id, node.name)));
     }
     let changed =
-        (member.info != *node).then(|| Fact::Member(Member { info: node.clone(), ..member.clone() }));
+        (member.info != *node).then(|| Record::Member(Member { info: node.clone(), ..member.clone() }));
     Ok((changed.into_iter().collect(), Reply::Done))
 }
 
@@ -165,11 +165,11 @@ pub(super) fn advance(cluster: &Cluster, node: NodeId, from: MemberState, to: Me
 
 pub(super) fn drain(cluster: &Cluster, node: NodeId, live: &[NodeId]) -> Decided {
     if !cluster.member(node)?.votes() {
-        return Err(refuse(format!("node {node} is joining or leaving, and cannot be drained")));
+        return Err(reject(format!("node {node} is joining or leaving, and cannot be drained")));
     }
     let others = || cluster.active_members().filter(|other| other.votes() && other.info.id != node);
     if let Some(other) = others().find(|other| other.state == MemberState::Draining) {
-        return Err(refuse(format!("node {} is drained already; drain one node at a time", other.info.id)));
+        return Err(reject(format!("node {} is drained already; drain one node at a time", other.info.id)));
     }
     let (alive, voters) =
         (others().filter(|other| live.contains(&other.info.id)).count(), others().count() + 1);
@@ -193,7 +193,7 @@ pub(super) fn remove(
     let left = cluster.members.values().filter(|member| member.stays()).count() - 1;
     let replicas = cluster.replication_factor();
     if member.votes() && left < replicas && !allow_fewer_replicas {
-        return Err(refuse(format!(
+        return Err(reject(format!(
             "cannot remove node {node}: each shard would have {left} of {replicas} replicas. Add a node first, \
              or accept that with --allow-fewer-replicas"
         )));
@@ -209,7 +209,7 @@ fn check_quorum_without(cluster: &Cluster, member: &Member, live: &[NodeId]) -> 
         others().filter(|other| other.state == MemberState::Voter && live.contains(&other.info.id)).count();
     match others().count() {
         _ if !member.votes() => Ok(()),
-        0 => Err(refuse(format!("node {node} is the last voter"))),
+        0 => Err(reject(format!("node {node} is the last voter"))),
         voters if alive <= voters / 2 => Err(no_quorum(node, alive, voters)),
         _ => Ok(()),
     }
@@ -220,20 +220,20 @@ pub(super) fn raise_feature_level(cluster: &Cluster, level: u32) -> Decided {
         return Ok((Vec::new(), Reply::Done));
     }
     if level > FEATURE_LEVEL {
-        return Err(refuse(format!("this build knows feature levels up to {FEATURE_LEVEL}")));
+        return Err(reject(format!("this build knows feature levels up to {FEATURE_LEVEL}")));
     }
     if let Some(behind) = cluster.active_members().find(|member| member.info.feature_level < level) {
-        return Err(refuse(format!(
+        return Err(reject(format!(
             "node {} reads feature levels up to {}",
             behind.info.id, behind.info.feature_level
         )));
     }
-    Ok((vec![Fact::FeatureLevelRaised { level }], Reply::Done))
+    Ok((vec![Record::FeatureLevelRaised { level }], Reply::Done))
 }
 
 fn check(cluster: &Cluster, node: &NodeInfo) -> Result<(), Reject> {
-    let is_fit = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
-    if ![&node.name, &node.peer_address, &node.public_address].into_iter().all(is_fit)
+    let is_healthy = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
+    if ![&node.name, &node.peer_address, &node.public_address].into_iter().all(is_healthy)
         || node.zone.len() > TEXT_BYTES_MAX
     {
         return Err(Reject::InvalidArgument(format!(
@@ -241,7 +241,7 @@ fn check(cluster: &Cluster, node: &NodeInfo) -> Result<(), Reject> {
         )));
     }
     if node.feature_level < cluster.feature_level {
-        return Err(refuse(format!(
+        return Err(reject(format!(
             "node {} reads feature level {}, the cluster writes {}: upgrade the node first",
             node.name, node.feature_level, cluster.feature_level
         )));
@@ -253,20 +253,20 @@ fn is_alike(one: &NodeInfo, other: &NodeInfo) -> bool {
     one.name == other.name || one.peer_address == other.peer_address
 }
 
-fn in_state(member: &Member, state: MemberState) -> Fact {
-    Fact::Member(Member { state, ..member.clone() })
+fn in_state(member: &Member, state: MemberState) -> Record {
+    Record::Member(Member { state, ..member.clone() })
 }
 
 fn no_quorum(node: NodeId, alive: usize, voters: usize) -> Reject {
-    refuse(format!(
+    reject(format!(
         "without node {node}, {alive} of {voters} voters would be in service, which is no majority"
     ))
 }
 
 fn was_removed(node: NodeId) -> Reject {
-    refuse(format!("node {node} was removed from the cluster"))
+    reject(format!("node {node} was removed from the cluster"))
 }
 
-fn refuse(message: String) -> Reject {
+fn reject(message: String) -> Reject {
     Reject::FailedPrecondition(message)
 }

@@ -1,4 +1,4 @@
-//! Namespaces: registered, updated, deprecated, deleted. The texts are the real server's.
+//! Namespaces: registered, updated, deprecated, deleted. The texts are Temporal's.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,7 +10,7 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Cluster, Fact, NAMESPACE_INFO_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, Reply, attributes,
+    Cluster, NAMESPACE_INFO_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, Record, Reply, attributes,
     batches,
 };
 use crate::base::{
@@ -19,7 +19,7 @@ use crate::base::{
     time::{Time, is_negative, set_duration},
 };
 
-/// The name under which the real server keeps its own workflows. Clients look for it.
+/// The name under which Temporal keeps its own workflows. Clients look for it.
 pub const SYSTEM_NAMESPACE: &str = "temporal-system";
 pub const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 
@@ -34,7 +34,7 @@ const PURGE_DELAY: Duration = Duration::from_secs(1);
 /// How much of its id becomes part of the name of a deleted namespace.
 const DELETED_SUFFIX_BYTES: usize = 5;
 
-/// Stored as it is, in facts and in snapshots: frozen.
+/// Stored as it is, in records and in snapshots: frozen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Namespace {
     pub id: String,
@@ -92,7 +92,7 @@ pub(super) fn register(
     cluster: &Cluster,
     request: &RegisterNamespaceRequest,
     stamp: &Stamp,
-) -> Result<(Vec<Fact>, Reply), Reject> {
+) -> Result<(Vec<Record>, Reply), Reject> {
     let name = &request.namespace;
     check_name(name)?;
     if request.is_global_namespace {
@@ -126,7 +126,7 @@ pub(super) fn update(
     cluster: &Cluster,
     request: &UpdateNamespaceRequest,
     stamp: &Stamp,
-) -> Result<(Vec<Fact>, Reply), Reject> {
+) -> Result<(Vec<Record>, Reply), Reject> {
     check_name(&request.namespace)?;
     let before = cluster.namespace(&request.namespace)?;
     let mut namespace = (**before).clone();
@@ -182,7 +182,7 @@ pub(super) fn update(
     Ok(put(namespace))
 }
 
-pub(super) fn deprecate(cluster: &Cluster, name: &str) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn deprecate(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, Reply), Reject> {
     check_name(name)?;
     let mut namespace = (**cluster.namespace(name)?).clone();
     if namespace.state != NamespaceState::Registered as i32 {
@@ -199,7 +199,7 @@ pub(super) fn delete(
     id: &str,
     delay: Option<Duration>,
     stamp: &Stamp<'_>,
-) -> Result<(Vec<Fact>, Reply), Reject> {
+) -> Result<(Vec<Record>, Reply), Reject> {
     let mut namespace = (**cluster.namespace_by(name, id)?).clone();
     if namespace.id == SYSTEM_NAMESPACE_ID {
         return Err(Reject::FailedPrecondition("unable to delete system namespace".into()));
@@ -214,19 +214,19 @@ pub(super) fn delete(
     namespace.name = long_enough.unwrap_or_else(|| namespace.id.clone());
     namespace.state = NamespaceState::Deleted as i32;
     let at = stamp.now + delay.unwrap_or(PURGE_DELAY);
-    let due = Fact::NamespacePurgeDue { id: namespace.id.clone(), at };
-    let (mut facts, reply) = put(namespace);
-    facts.push(due);
-    Ok((facts, reply))
+    let due = Record::NamespacePurgeDue { id: namespace.id.clone(), at };
+    let (mut records, reply) = put(namespace);
+    records.push(due);
+    Ok((records, reply))
 }
 
-pub(super) fn purge(cluster: &Cluster, id: &str) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn purge(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, Reply), Reject> {
     match cluster.namespaces.get(id) {
         None => Ok((Vec::new(), Reply::Done)),
         Some(namespace) if namespace.is_deleted() => {
-            let mut facts = batches::purge(cluster, id);
-            facts.push(Fact::NamespacePurged { id: id.to_owned() });
-            Ok((facts, Reply::Done))
+            let mut records = batches::purge(cluster, id);
+            records.push(Record::NamespacePurged { id: id.to_owned() });
+            Ok((records, Reply::Done))
         }
         Some(namespace) => {
             Err(Reject::FailedPrecondition(format!("namespace {} is not deleted", namespace.name)))
@@ -234,9 +234,9 @@ pub(super) fn purge(cluster: &Cluster, id: &str) -> Result<(Vec<Fact>, Reply), R
     }
 }
 
-pub(super) fn put(namespace: Namespace) -> (Vec<Fact>, Reply) {
+pub(super) fn put(namespace: Namespace) -> (Vec<Record>, Reply) {
     let reply = Reply::Namespace(Box::new(namespace.clone()));
-    (vec![Fact::Namespace(namespace)], reply)
+    (vec![Record::Namespace(namespace)], reply)
 }
 
 fn check_name(name: &str) -> Result<(), Reject> {

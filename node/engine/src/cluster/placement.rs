@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Fact, NodeId, Reply};
+use super::{Cluster, NodeId, Record, Reply};
 use crate::base::reject::Reject;
 
 pub const REPLICAS_DEFAULT: u8 = 3;
@@ -27,7 +27,7 @@ impl Default for ShardPlacement {
     }
 }
 
-pub(super) fn set_replicas(cluster: &Cluster, replicas: u8) -> Result<(Vec<Fact>, Reply), Reject> {
+pub(super) fn set_replicas(cluster: &Cluster, replicas: u8) -> Result<(Vec<Record>, Reply), Reject> {
     let is_single = cluster.members.values().filter(|member| member.stays()).count() == 1;
     if !(matches!(replicas, 3 | 5) || (replicas == 1 && is_single)) {
         return Err(Reject::InvalidArgument("a shard has 3 or 5 replicas, or 1 on a single node".into()));
@@ -36,7 +36,7 @@ pub(super) fn set_replicas(cluster: &Cluster, replicas: u8) -> Result<(Vec<Fact>
 }
 
 /// The placement that suits the members, if it is another than the present one.
-pub(super) fn follow(cluster: &Cluster, replicas: u8) -> Option<Fact> {
+pub(super) fn follow(cluster: &Cluster, replicas: u8) -> Option<Record> {
     let staying = cluster.members.values().filter(|member| member.stays());
     let zones: Zones<'_> = staying.map(|member| (member.info.id, &*member.info.zone)).collect();
     // One replica is for a single node only.
@@ -47,7 +47,7 @@ pub(super) fn follow(cluster: &Cluster, replicas: u8) -> Option<Fact> {
         place(&mut voters, &zones, replicas.into());
     }
     let placement = ShardPlacement { replicas, voters };
-    (placement != cluster.placement).then_some(Fact::Placed(placement))
+    (placement != cluster.placement).then_some(Record::Placed(placement))
 }
 
 type Zones<'a> = BTreeMap<NodeId, &'a str>;
@@ -187,9 +187,9 @@ mod tests {
         for labels in [&[""][..], &["a", "b"], &["a", "a", "b", "c"], &["a", "b", "c", "d", "e", "f"]] {
             let (mut shards, mut zones) = (vec![BTreeSet::new(); 16], Zones::from([(99, labels[0])]));
             for step in 0..500_u64 {
-                let chance = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes());
-                if zones.remove(&(chance % 13)).is_none() {
-                    zones.insert(chance % 13, labels[(chance >> 8) as usize % labels.len()]);
+                let rng = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes());
+                if zones.remove(&(rng % 13)).is_none() {
+                    zones.insert(rng % 13, labels[(rng >> 8) as usize % labels.len()]);
                 }
                 let replicas = [3, 5][step as usize / 50 % 2];
                 change(&mut shards, &zones, replicas);

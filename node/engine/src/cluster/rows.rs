@@ -5,7 +5,7 @@ use std::{borrow::Cow, ops::Range};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiKey, Cluster, Endpoint, Fact, Member, Namespace, ShardPlacement, SigningKey, SlotMap, TaskQueueId,
+    ApiKey, Cluster, Endpoint, Member, Namespace, Record, ShardPlacement, SigningKey, SlotMap, TaskQueueId,
     TaskQueueSettings,
     batches::{self, Batch},
     evolve,
@@ -59,36 +59,38 @@ pub fn range() -> Range<Vec<u8>> {
     START.to_vec()..end_of(START)
 }
 
-/// Folds a fact, and tells what it writes.
-pub fn apply(cluster: &mut Cluster, fact: &Fact) -> Vec<Written> {
-    let mut names = changed(cluster, fact);
+/// Folds a record, and tells what it writes.
+pub fn apply(cluster: &mut Cluster, record: &Record) -> Vec<Written> {
+    let mut names = changed(cluster, record);
     names.push(Name::Head);
-    evolve(cluster, fact);
+    evolve(cluster, record);
     names.iter().map(|name| (name.key(), cluster.object(name).map(|object| object.encode()))).collect()
 }
 
-fn changed(cluster: &Cluster, fact: &Fact) -> Vec<Name> {
-    match fact {
-        Fact::Founded { .. } | Fact::FeatureLevelRaised { .. } => Vec::new(),
-        Fact::Member(member) => vec![Name::Member(member.info.id)],
-        Fact::Namespace(namespace) => vec![Name::Namespace(namespace.id.clone())],
-        Fact::NamespacePurged { id } => {
+fn changed(cluster: &Cluster, record: &Record) -> Vec<Name> {
+    match record {
+        Record::Founded { .. } | Record::FeatureLevelRaised { .. } => Vec::new(),
+        Record::Member(member) => vec![Name::Member(member.info.id)],
+        Record::Namespace(namespace) => vec![Name::Namespace(namespace.id.clone())],
+        Record::NamespacePurged { id } => {
             let queues = cluster.task_queues.keys().filter(|(namespace, ..)| namespace == id);
             let queues = queues.cloned().map(Name::TaskQueue);
             queues.chain([Name::Namespace(id.clone()), Name::Purge(id.clone())]).collect()
         }
-        Fact::NamespacePurgeDue { id, .. } => vec![Name::Purge(id.clone())],
-        Fact::Placed(_) => vec![Name::Placement],
-        Fact::TaskQueue(settings) => vec![Name::TaskQueue(settings.id())],
-        Fact::Batch(batch) => vec![Name::Batch(batch.namespace_id.clone(), batch.job_id.clone())],
-        Fact::BatchMoved(moved) => vec![Name::Batch(moved.namespace_id.clone(), moved.job_id.clone())],
-        Fact::BatchForgotten { namespace_id, job_id } => {
+        Record::NamespacePurgeDue { id, .. } => vec![Name::Purge(id.clone())],
+        Record::Placed(_) => vec![Name::Placement],
+        Record::TaskQueue(settings) => vec![Name::TaskQueue(settings.id())],
+        Record::Batch(batch) => vec![Name::Batch(batch.namespace_id.clone(), batch.job_id.clone())],
+        Record::BatchMoved(moved) => vec![Name::Batch(moved.namespace_id.clone(), moved.job_id.clone())],
+        Record::BatchForgotten { namespace_id, job_id } => {
             vec![Name::Batch(namespace_id.clone(), job_id.clone())]
         }
-        Fact::Endpoint(endpoint) => vec![Name::Endpoint(endpoint.id.clone())],
-        Fact::ApiKey(ApiKey { name, .. }) | Fact::ApiKeyRevoked { name } => vec![Name::ApiKey(name.clone())],
-        Fact::SigningKey(_) => vec![Name::SigningKey],
-        Fact::EndpointDeleted { id } => vec![Name::Endpoint(id.clone())],
+        Record::Endpoint(endpoint) => vec![Name::Endpoint(endpoint.id.clone())],
+        Record::ApiKey(ApiKey { name, .. }) | Record::ApiKeyRevoked { name } => {
+            vec![Name::ApiKey(name.clone())]
+        }
+        Record::SigningKey(_) => vec![Name::SigningKey],
+        Record::EndpointDeleted { id } => vec![Name::Endpoint(id.clone())],
     }
 }
 

@@ -1,4 +1,4 @@
-//! Settings of task queues: rates and weights that operators set. The texts are the real server's.
+//! Settings of task queues: rates and weights that operators set. The texts are Temporal's.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use everlog_proto::api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Fact, Reply};
+use super::{Cluster, Record, Reply};
 use crate::{
     base::{reject::Reject, stamp::Stamp, time::Time},
     semaphore::{QUEUE_LIMIT_KEY, SLOTS_MAX},
@@ -29,7 +29,7 @@ const PARTITION_PREFIX: &str = "/_sys/";
 /// Namespace id, name and the API's `TaskQueueType`.
 pub type TaskQueueId = (String, String, i32);
 
-/// Stored as it is, in facts and in snapshots: frozen.
+/// Stored as it is, in records and in snapshots: frozen.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskQueueSettings {
     pub namespace_id: String,
@@ -89,7 +89,7 @@ pub(super) fn configure(
     namespace_id: &str,
     request: &UpdateTaskQueueConfigRequest,
     stamp: &Stamp,
-) -> Result<(Vec<Fact>, Reply), Reject> {
+) -> Result<(Vec<Record>, Reply), Reject> {
     check(request)?;
     let id = (namespace_id.to_owned(), request.task_queue.clone(), request.task_queue_type);
     let before = cluster.task_queues.get(&id);
@@ -120,10 +120,10 @@ pub(super) fn configure(
         return Err(invalid("fairness weight overrides update rejected: exceeding maximum key size".into()));
     }
     let reply = Reply::TaskQueue(Box::new(settings.clone()));
-    Ok((vec![Fact::TaskQueue(settings)], reply))
+    Ok((vec![Record::TaskQueue(settings)], reply))
 }
 
-/// What can be said without looking at the queue, in the real server's order.
+/// What can be said without looking at the queue, in Temporal's order.
 fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
     let rates = [
         ("UpdateQueueRateLimit", "rate limit", &request.update_queue_rate_limit),

@@ -1,6 +1,6 @@
-//! Stories: each line asks the cluster for something; below stands what it answered and decided.
+//! Scenarios: each line asks the cluster for something; below stands what it answered and decided.
 
-mod batch_stories;
+mod batch_scenarios;
 mod namespaces;
 mod task_queues;
 
@@ -27,12 +27,12 @@ fn check(mut cluster: Cluster, requests: Vec<Request>, expected: Expect) -> Clus
         let stamp = Stamp::new(Time(1_000_000_000 * i as i64), i as u64, &limits);
         writeln!(text, "{}", told(&request)).unwrap();
         match decide(&cluster, &request, &stamp) {
-            Ok((facts, _)) => {
-                let read = decode_facts(&encode_facts(&facts)).unwrap();
-                assert_eq!(read, facts);
-                for fact in &read {
-                    writeln!(text, "  {}", folded(fact)).unwrap();
-                    write(&mut stored, &mut cluster, fact);
+            Ok((records, _)) => {
+                let read = decode_records(&encode_records(&records)).unwrap();
+                assert_eq!(read, records);
+                for record in &read {
+                    writeln!(text, "  {}", folded(record)).unwrap();
+                    write(&mut stored, &mut cluster, record);
                 }
             }
             Err(reject) => writeln!(text, "  {reject:?}").unwrap(),
@@ -44,9 +44,9 @@ fn check(mut cluster: Cluster, requests: Vec<Request>, expected: Expect) -> Clus
     cluster
 }
 
-/// Folds a fact, and writes its rows.
-fn write(rows: &mut BTreeMap<Vec<u8>, Vec<u8>>, cluster: &mut Cluster, fact: &Fact) {
-    for (key, value) in rows::apply(cluster, fact) {
+/// Folds a record, and writes its rows.
+fn write(rows: &mut BTreeMap<Vec<u8>, Vec<u8>>, cluster: &mut Cluster, record: &Record) {
+    for (key, value) in rows::apply(cluster, record) {
         assert!(rows::range().contains(&key));
         match value {
             Some(value) => rows.insert(key, value),
@@ -74,10 +74,10 @@ fn told(request: &Request) -> String {
     }
 }
 
-fn folded(fact: &Fact) -> String {
-    match fact {
-        Fact::Batch(batch) => format!("batch {} {:?}, of {:?}", batch.job_id, batch.kind(), batch.total),
-        Fact::Namespace(n) => format!(
+fn folded(record: &Record) -> String {
+    match record {
+        Record::Batch(batch) => format!("batch {} {:?}, of {:?}", batch.job_id, batch.kind(), batch.total),
+        Record::Namespace(n) => format!(
             "namespace {:.20} {:?} {} {:?} {:?} {:?} keep {:?}, bad {:?}, attributes {}",
             n.name,
             NamespaceState::try_from(n.state).unwrap(),
@@ -89,8 +89,8 @@ fn folded(fact: &Fact) -> String {
             n.bad_binaries.keys().collect::<Vec<_>>(),
             fields(n),
         ),
-        Fact::Placed(it) => format!("{} replicas on {:?}", it.replicas, it.voters),
-        Fact::Member(member) => format!("node {} at {:?}", member.info.id, member.state),
+        Record::Placed(it) => format!("{} replicas on {:?}", it.replicas, it.voters),
+        Record::Member(member) => format!("node {} at {:?}", member.info.id, member.state),
         other => format!("{other:?}"),
     }
 }
@@ -162,7 +162,7 @@ fn with_orders() -> Cluster {
     let mut orders = Namespace::system(Time(0));
     (orders.name, orders.id) = ("orders".to_owned(), "11111111-2222-4333-8444-555555555555".to_owned());
     (orders.description, orders.owner_email) = (String::new(), String::new());
-    evolve(&mut cluster, &Fact::Namespace(orders));
+    evolve(&mut cluster, &Record::Namespace(orders));
     cluster
 }
 
@@ -321,8 +321,8 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
 }
 
 #[test]
-fn bytes_behind_the_facts_are_refused() {
-    assert!(decode_facts(&[encode_facts(&[]), vec![0]].concat()).is_err());
+fn bytes_behind_the_records_are_rejected() {
+    assert!(decode_records(&[encode_records(&[]), vec![0]].concat()).is_err());
 }
 
 #[test]
@@ -334,13 +334,13 @@ fn what_everybody_keeps_of_the_cluster_has_a_bound() {
         let mut namespace = Namespace::system(Time(0));
         (namespace.id, namespace.name) = (format!("id-{number}"), format!("large-{number}"));
         namespace.description = "d".repeat(1 << 20);
-        Fact::Namespace(namespace)
+        Record::Namespace(namespace)
     };
     for number in 0..CLUSTER_BYTES_MAX >> 20 {
         evolve(&mut cluster, &large(number));
     }
-    let refused = decide(&cluster, &asked(register("one-more")), &stamp);
-    assert!(matches!(refused, Err(Reject::FailedPrecondition(_))), "{refused:?}");
+    let rejected = decide(&cluster, &asked(register("one-more")), &stamp);
+    assert!(matches!(rejected, Err(Reject::FailedPrecondition(_))), "{rejected:?}");
     let gone = Request::DeprecateNamespace { name: "large-0".to_owned() };
     assert!(decide(&cluster, &gone, &stamp).is_ok(), "what does not grow is no matter");
 }

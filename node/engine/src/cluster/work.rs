@@ -20,10 +20,10 @@ use serde::{Deserialize, Serialize};
 use super::batches::Batch;
 use crate::{
     base::{codec::Proto, key::RunKey},
-    runs::{
+    workflow::{
         message::derived_id,
         request::{Request, ResetTo},
-        versioning::newest_form,
+        versioning::newest_format_version,
     },
 };
 
@@ -97,7 +97,7 @@ impl Work {
                 let mut options = operation.workflow_execution_options.clone();
                 if let Some(options) = &mut options {
                     // In the older form it would be written again whenever this is done again.
-                    options.versioning_override = newest_form(options.versioning_override.as_ref());
+                    options.versioning_override = newest_format_version(options.versioning_override.as_ref());
                 }
                 Request::UpdateOptions(Box::new(UpdateWorkflowExecutionOptionsRequest {
                     workflow_execution: Some(execution),

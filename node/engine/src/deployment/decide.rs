@@ -1,11 +1,11 @@
-//! Decides what is asked of a deployment. The order of the checks and the texts are the real server's
+//! Decides what is asked of a deployment. The order of the checks and the texts are Temporal's
 //! (service/worker/workerdeployment).
 
 use everlog_proto::api::enums::v1::VersionDrainageStatus;
 
 use super::{
-    fact::{DeploymentFact, evolve},
     name::dotted_or_unversioned,
+    record::{DeploymentRecord, evolve},
     request::{
         DeploymentReply, DeploymentRequest, SetCurrent, SetRamping, not_found, token_bytes,
         version_not_found, workflow_not_found,
@@ -19,15 +19,15 @@ pub const METADATA_BYTES_MAX: usize = 16 << 20;
 
 type Decided = Result<DeploymentReply, Reject>;
 
-/// A decision in the making: the state so far, and the facts that led to it.
+/// A decision in the making: the state so far, and the records that led to it.
 #[derive(Debug)]
 pub struct DeploymentTurn<'a> {
     pub stamp: &'a Stamp<'a>,
     pub state: DeploymentState,
-    pub facts: Vec<DeploymentFact>,
+    pub records: Vec<DeploymentRecord>,
 }
 
-/// Refuses before it adds a fact. `exists` is false for a deployment that was never there or is gone.
+/// Rejects before it adds a record. `exists` is false for a deployment that was never there or is gone.
 pub fn decide(turn: &mut DeploymentTurn<'_>, exists: bool, request: &DeploymentRequest) -> Decided {
     let name = turn.state.key.name().to_owned();
     let needs = |missing: fn(&str) -> Reject| if exists { Ok(()) } else { Err(missing(&name)) };
@@ -81,9 +81,9 @@ pub fn decide(turn: &mut DeploymentTurn<'_>, exists: bool, request: &DeploymentR
                 return Ok(DeploymentReply::Done);
             }
             if !turn.state.versions.is_empty() {
-                return refuse("deployment has versions, can't be deleted");
+                return reject("deployment has versions, can't be deleted");
             }
-            turn.fact(DeploymentFact::Deleted);
+            turn.record(DeploymentRecord::Deleted);
             Ok(DeploymentReply::Done)
         }
         DeploymentRequest::Describe => {
@@ -97,7 +97,7 @@ pub fn decide(turn: &mut DeploymentTurn<'_>, exists: bool, request: &DeploymentR
     }
 }
 
-/// The real server keeps a version in one payload, and so it can be as large as one.
+/// Temporal keeps a version in one payload, and so it can be as large as one.
 fn check_metadata(turn: &DeploymentTurn<'_>, build_id: &str, version: &Version) -> Result<(), Reject> {
     let had = turn.state.versions.get(build_id).map_or(0, Version::metadata_bytes);
     let bytes = version.metadata_bytes();
@@ -119,7 +119,7 @@ fn full<T>(message: String) -> Result<T, Reject> {
     Err(Reject::DeploymentsFull(message))
 }
 
-fn refuse<T>(message: impl Into<String>) -> Result<T, Reject> {
+fn reject<T>(message: impl Into<String>) -> Result<T, Reject> {
     Err(Reject::FailedPrecondition(message.into()))
 }
 
@@ -206,7 +206,7 @@ fn make_room(turn: &mut DeploymentTurn<'_>, build_id: &str) -> Result<(), Reject
     });
     match unneeded.min_by_key(|(_, version)| version.create_time).map(|(build_id, _)| build_id.clone()) {
         Some(build_id) => {
-            turn.fact(DeploymentFact::VersionDeleted { build_id });
+            turn.record(DeploymentRecord::VersionDeleted { build_id });
             Ok(())
         }
         None => full(format!(
@@ -313,7 +313,7 @@ fn set_ramping(turn: &mut DeploymentTurn<'_>, exists: bool, asked: &SetRamping) 
         && ramp.build_id == before.current
     {
         let version = ramp.build_id.as_ref().map(|build_id| turn.state.named(build_id));
-        return refuse(format!(
+        return reject(format!(
             "requested ramping version {} is already current",
             dotted_or_unversioned(version.as_ref())
         ));
@@ -432,7 +432,7 @@ fn check_manager(turn: &DeploymentTurn<'_>, identity: &str) -> Result<(), Reject
     if manager.is_empty() || manager == identity {
         return Ok(());
     }
-    refuse(format!(
+    reject(format!(
         "ManagerIdentity '{manager}' is set and does not match user identity '{identity}'; to proceed, set your \
          own identity as the ManagerIdentity, remove the ManagerIdentity, or wait for the other client to do so"
     ))
@@ -442,7 +442,7 @@ fn check_token(turn: &DeploymentTurn<'_>, token: &[u8]) -> Result<(), Reject> {
     if token.is_empty() || token == token_bytes(turn.state.head.conflict_token) {
         return Ok(());
     }
-    refuse("conflict token mismatch")
+    reject("conflict token mismatch")
 }
 
 fn check_version(turn: &DeploymentTurn<'_>, build_id: &str, allow_no_pollers: bool) -> Result<(), Reject> {
@@ -465,7 +465,7 @@ fn check_queues(
     if !busy.iter().any(is_left) {
         return Ok(());
     }
-    refuse(format!(
+    reject(format!(
         "proposed {kind} version '{}' is missing active task queues from the current version; these would become \
          unversioned if it is set as the {kind} version",
         state.named(build_id).colon()
@@ -503,16 +503,16 @@ fn delete_version(
     let Some(version) = turn.state.versions.get(build_id).cloned() else { return Ok(DeploymentReply::Done) };
     let name = turn.state.named(build_id).colon();
     if turn.state.is_current(build_id) || turn.state.is_ramping(build_id) {
-        return refuse(format!("version '{name}' cannot be deleted since it is current or ramping"));
+        return reject(format!("version '{name}' cannot be deleted since it is current or ramping"));
     }
     check_manager(turn, identity)?;
     if !skip_drainage && version.drainage_status() == VersionDrainageStatus::Draining {
-        return refuse(format!("version '{name}' cannot be deleted since it is draining"));
+        return reject(format!("version '{name}' cannot be deleted since it is draining"));
     }
     if is_polled {
-        return refuse(format!("version '{name}' cannot be deleted since it has active pollers"));
+        return reject(format!("version '{name}' cannot be deleted since it has active pollers"));
     }
-    turn.fact(DeploymentFact::VersionDeleted { build_id: build_id.to_owned() });
+    turn.record(DeploymentRecord::VersionDeleted { build_id: build_id.to_owned() });
     turn.put_head(Head { last_modifier: identity.to_owned(), ..turn.state.head.clone() });
     Ok(DeploymentReply::Done)
 }
@@ -536,17 +536,17 @@ fn counted(turn: &mut DeploymentTurn<'_>, build_id: &str, are_open: bool) {
 
 impl<'a> DeploymentTurn<'a> {
     pub fn new(stamp: &'a Stamp<'a>, state: DeploymentState) -> DeploymentTurn<'a> {
-        DeploymentTurn { stamp, state, facts: Vec::new() }
+        DeploymentTurn { stamp, state, records: Vec::new() }
     }
 
-    fn fact(&mut self, fact: DeploymentFact) {
-        evolve(&mut self.state, &fact);
-        self.facts.push(fact);
+    fn record(&mut self, record: DeploymentRecord) {
+        evolve(&mut self.state, &record);
+        self.records.push(record);
     }
 
     fn put_head(&mut self, head: Head) {
         if self.state.head != head {
-            self.fact(DeploymentFact::Head(Box::new(head)));
+            self.record(DeploymentRecord::Head(Box::new(head)));
         }
     }
 
@@ -559,11 +559,11 @@ impl<'a> DeploymentTurn<'a> {
 
     fn put_version(&mut self, build_id: &str, version: Version) {
         let (build_id, version) = (build_id.to_owned(), Box::new(version));
-        self.fact(DeploymentFact::Version { build_id, version });
+        self.record(DeploymentRecord::Version { build_id, version });
     }
 }
 
-/// The refusal of a version that is not there, by the calls that only read.
+/// The rejection of a version that is not there, by the calls that only read.
 pub fn no_version() -> Reject {
     Reject::NotFound("Worker Deployment Version not found".to_owned())
 }

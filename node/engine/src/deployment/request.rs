@@ -119,14 +119,14 @@ pub fn token_bytes(conflict_token: i64) -> Vec<u8> {
     conflict_token.to_be_bytes().to_vec()
 }
 
-/// The texts of the real server.
+/// The texts of Temporal.
 pub(super) fn not_found(name: &str) -> Reject {
     Reject::NotFound(format!(
         "no Worker Deployment found with name '{name}'; does your Worker Deployment have pollers?"
     ))
 }
 
-/// Where the real server speaks of the workflow that a deployment is there.
+/// Where Temporal speaks of the workflow that a deployment is there.
 pub(super) fn workflow_not_found(name: &str) -> Reject {
     Reject::NotFound(format!("workflow not found for ID: temporal-sys-worker-deployment:{name}"))
 }

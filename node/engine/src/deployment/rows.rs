@@ -6,13 +6,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    fact::{DeploymentChange, DeploymentFact, evolve_change},
+    record::{DeploymentChange, DeploymentRecord, evolve_change},
     state::{DeploymentKey, DeploymentState, Head, Version},
 };
 use crate::base::{
     codec::{self, CodecError},
+    entity::EntityKey,
     rows::{self, ApplyError, Kind, Rows},
-    subject::SubjectKey,
 };
 
 const ROW_KIND: u8 = b'D';
@@ -45,8 +45,9 @@ pub fn apply(rows: &mut impl Rows, change: &DeploymentChange) -> Result<Arc<Depl
         return Ok(after);
     }
     rows.put(from, head_row(&after));
-    for fact in &change.facts {
-        let (DeploymentFact::Version { build_id, .. } | DeploymentFact::VersionDeleted { build_id }) = fact
+    for record in &change.records {
+        let (DeploymentRecord::Version { build_id, .. } | DeploymentRecord::VersionDeleted { build_id }) =
+            record
         else {
             continue;
         };
@@ -113,7 +114,7 @@ fn version_key(key: &DeploymentKey, build_id: &str) -> Vec<u8> {
     bytes
 }
 
-impl SubjectKey for DeploymentKey {
+impl EntityKey for DeploymentKey {
     type Change = DeploymentChange;
 
     fn of_change(change: &Self::Change) -> Self {

@@ -1,4 +1,4 @@
-//! The state of one deployment: the fold of its facts.
+//! The state of one deployment: the fold of its records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -133,7 +133,7 @@ impl DeploymentState {
         versions.fold(Time(self.head.conflict_token), Time::max)
     }
 
-    /// The state before the first fact.
+    /// The state before the first record.
     pub fn fresh(key: DeploymentKey) -> DeploymentState {
         DeploymentState { key, version: 0, head: Head::default(), versions: BTreeMap::new(), deleted: false }
     }

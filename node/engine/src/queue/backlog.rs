@@ -43,7 +43,7 @@ pub(super) enum Insert {
     /// Added, at the cost of the task that would have been served last.
     Displaced(Task),
     /// The backlog is full of tasks that go before this one.
-    Refused(Task),
+    Rejected(Task),
 }
 
 impl Backlog {
@@ -66,7 +66,7 @@ impl Backlog {
         if self.tasks.len() >= BACKLOG_TASKS_MAX {
             match self.tasks.last_key_value() {
                 Some((last, _)) if age(last) > age(&place) => displaced = self.take(&last.clone()),
-                _ => return Insert::Refused(task),
+                _ => return Insert::Rejected(task),
             }
         }
         if self.tasks.is_empty() {

@@ -13,7 +13,7 @@ use crate::base::time::Time;
 
 /// By how much a task of weight 1 moves its key's clock on.
 const PASS_PER_TASK: f64 = 1e6;
-/// Weights beyond these count as these, as in the real server.
+/// Weights beyond these count as these, as in Temporal.
 const WEIGHT_MIN: f64 = 0.001;
 const WEIGHT_MAX: f64 = 1_000.0;
 /// Keys whose rate one queue remembers; the oldest tokens are forgotten beyond it.

@@ -8,7 +8,7 @@ use std::{
 use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 
 use super::{
-    Config, Output, PRIORITY_DEFAULT, PollId, Poller, QUEUES_MAX, Queue, QueueKey, QueueKind, Refusal,
+    Config, Output, PRIORITY_DEFAULT, PollId, Poller, QUEUES_MAX, Queue, QueueKey, QueueKind, Rejection,
     SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, StickyWorkers, Task, TaskKey,
 };
 use crate::{
@@ -113,7 +113,11 @@ impl Queues {
     /// A shard owes this task. To repeat an offer is harmless, and necessary: see [`super::TASK_LEASE`].
     pub fn offer(&mut self, now: Time, key: &QueueKey, task: Task) {
         if !self.has_room_for(key) {
-            self.outputs.push_back(Output::TaskRefused { queue: key.clone(), task, reason: Refusal::Full });
+            self.outputs.push_back(Output::TaskRejected {
+                queue: key.clone(),
+                task,
+                reason: Rejection::Full,
+            });
             return;
         }
         self.with(now, key, |queue, out| queue.offer(now, task, out));
@@ -127,7 +131,7 @@ impl Queues {
             return;
         }
         if !self.has_room_for(key) {
-            self.outputs.push_back(Output::PollerRefused { queue: key.clone(), poller });
+            self.outputs.push_back(Output::PollerRejected { queue: key.clone(), poller });
             return;
         }
         let id = poller.id;
@@ -178,7 +182,7 @@ impl Queues {
     /// The answer to [`Output::Silent`]: no worker is busy.
     pub fn workers_absent(&mut self, now: Time, key: &QueueKey) {
         if self.queues.contains_key(key) {
-            self.with(now, key, |queue, out| queue.refuse_queries(now, out));
+            self.with(now, key, |queue, out| queue.reject_queries(now, out));
         }
     }
 
@@ -313,10 +317,10 @@ impl Queues {
                 for (task, version) in tasks.into_iter().zip(to) {
                     match version {
                         Some(version) => moved.push((version, task)),
-                        None => out.push_back(Output::TaskRefused {
+                        None => out.push_back(Output::TaskRejected {
                             queue: key.clone(),
                             task,
-                            reason: Refusal::NoPoller,
+                            reason: Rejection::NoPoller,
                         }),
                     }
                 }
@@ -374,7 +378,7 @@ impl Queues {
         for output in self.outputs.range(first_output..) {
             if let Output::Match(super::Match { poller, .. })
             | Output::PollerTimedOut { poller, .. }
-            | Output::PollerRefused { poller, .. } = output
+            | Output::PollerRejected { poller, .. } = output
             {
                 self.polls.remove(&poller.id);
             }

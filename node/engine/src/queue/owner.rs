@@ -1,20 +1,18 @@
-//! The talk between a queue and the shard that owes a task: an offer comes in, a match or a refusal goes back.
+//! The talk between a queue and the shard that owes a task: an offer comes in, a match or a rejection goes back.
 
-use super::{Match, QueueKey, QueueKind, Refusal, Task, TaskKey};
+use super::{Match, QueueKey, QueueKind, Rejection, Task, TaskKey};
 use crate::{
     base::{
         key::RunKey,
         token::{TaskToken, TokenTask},
     },
-    runs::{
-        request::{Request, Routed, TakeActivityTask, TakeQuery, TakeWorkflowTask},
-        standalone::{
-            Kind, StandaloneKey,
-            request::{StandaloneRequest, TakeStandaloneActivity},
-        },
+    entity::EntityRequest,
+    shard::{Offer, OfferedTask, QueueFull},
+    standalone::{
+        Kind, StandaloneKey,
+        request::{StandaloneRequest, TakeStandaloneActivity},
     },
-    shard::{NoRoom, Offer, OfferedTask},
-    subject::SubjectRequest,
+    workflow::request::{Request, Routed, TakeActivityTask, TakeQuery, TakeWorkflowTask},
 };
 
 impl Task {
@@ -44,9 +42,9 @@ impl Task {
 
 impl QueueKey {
     /// The word to a task's shard when this queue has no room for it.
-    pub fn has_no_room(&self, task: Task) -> NoRoom {
+    pub fn has_no_room(&self, task: Task) -> QueueFull {
         let version = self.version.as_ref().map(|version| (&version.deployment, &version.build_id));
-        NoRoom {
+        QueueFull {
             queue: self.name.to_string(),
             lane: format!("{:?} {version:?}", self.kind),
             priority: task.priority(),
@@ -60,7 +58,7 @@ impl QueueKey {
 impl Match {
     /// The question to the task's shard: shall this poller have it? `routed` says by which version of the workers
     /// the task came here.
-    pub fn take(&self, routed: Routed) -> SubjectRequest {
+    pub fn take(&self, routed: Routed) -> EntityRequest {
         let run: &RunKey = &self.task.key.run;
         let run_id = run.run_id.to_string();
         let poller = &self.poller;
@@ -116,7 +114,7 @@ impl Match {
 }
 
 /// The word to a shard that the task with this token has reached no worker. None if the shard keeps nothing of it.
-pub fn returned(token: TaskToken) -> Option<SubjectRequest> {
+pub fn returned(token: TaskToken) -> Option<EntityRequest> {
     let named = token.workflow().clone();
     match token.task {
         TokenTask::Workflow { .. } | TokenTask::Activity { .. } => {
@@ -131,15 +129,15 @@ pub fn returned(token: TaskToken) -> Option<SubjectRequest> {
 
 impl TaskKey {
     /// The word to the shard when the queue will not keep the task, if the shard then has something to decide.
-    pub fn refused(&self, reason: Refusal) -> Option<Request> {
+    pub fn rejected(&self, reason: Rejection) -> Option<Request> {
         let run_id = self.run.run_id.to_string();
-        let silence = if let Refusal::Silent(silence) = reason { Some(silence) } else { None };
+        let silence = if let Rejection::Silent(silence) = reason { Some(silence) } else { None };
         match (&self.task, reason) {
-            (OfferedTask::Workflow { scheduled_event_id, sticky: true, .. }, Refusal::NoPoller) => {
+            (OfferedTask::Workflow { scheduled_event_id, sticky: true, .. }, Rejection::NoPoller) => {
                 let scheduled_event_id = *scheduled_event_id;
                 Some(Request::NoPoller { run_id, scheduled_event_id, query: None, sticky: true, silence })
             }
-            (OfferedTask::Query { id, sticky }, Refusal::NoPoller | Refusal::Silent(_)) => {
+            (OfferedTask::Query { id, sticky }, Rejection::NoPoller | Rejection::Silent(_)) => {
                 let (query, sticky) = (Some(*id), *sticky);
                 Some(Request::NoPoller { run_id, scheduled_event_id: 0, query, sticky, silence })
             }

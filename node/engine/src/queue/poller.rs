@@ -16,7 +16,7 @@ use crate::base::{key::RunKey, time::Time};
 const POLLER_LISTED: Duration = Duration::from_secs(5 * 60);
 /// Pollers that one queue lists.
 const POLLERS_LISTED_MAX: usize = 1_000;
-/// What the list says of a poller that has set no rate: the real server's default.
+/// What the list says of a poller that has set no rate: Temporal's default.
 pub const RATE_PER_SECOND_DEFAULT: f64 = 100_000.0;
 
 /// Given by the shell, each greater than the one before: that is the order in which polls are served.
@@ -72,8 +72,8 @@ struct Place {
 
 impl Waiting {
     pub(super) fn insert(&mut self, now: Time, poller: Poller) {
-        let patience = poller.deadline.map_or(Time::NEVER, |deadline| deadline - LONG_POLL_MARGIN);
-        let end = patience.min(now + LONG_POLL);
+        let timeout = poller.deadline.map_or(Time::NEVER, |deadline| deadline - LONG_POLL_MARGIN);
+        let end = timeout.min(now + LONG_POLL);
         self.remove(poller.id);
         self.ends.insert((end, poller.id));
         self.with_rate += usize::from(poller.max_tasks_per_second.is_some());

@@ -33,7 +33,7 @@ fn a_queue_keeps_its_promises() {
 fn run(seed: u64) -> usize {
     let limits = crate::base::limits::Limits::default();
     let stamp = Stamp::new(Time(0), seed, &limits);
-    let below = |bound: u64| stamp.chance() % bound;
+    let below = |bound: u64| stamp.rng() % bound;
     let key = QueueKey::unversioned("n", "q", QueueKind::Workflow);
     let (mut queues, mut model) = (Queues::new(), Model::default());
     let mut now = Time(1_000_000_000_000);

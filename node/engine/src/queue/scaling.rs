@@ -1,6 +1,6 @@
 //! What workers that scale their polls are told: one more, or one less.
 //!
-//! The rules and figures are the real server's. A worker whose poll sat idle for a while has too many; a
+//! The rules and figures are Temporal's. A worker whose poll sat idle for a while has too many; a
 //! backlog that grows old, or tasks that come faster than they go, want more. Decisions to add are few, or
 //! every poll of a burst would ask for one more before the first has helped.
 

@@ -8,10 +8,10 @@ use std::{cmp::Reverse, collections::VecDeque, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Output, Poller, QUERY_POLLER_AWAY_MAX, Queue, Refusal, Task};
+use super::{Output, Poller, QUERY_POLLER_AWAY_MAX, Queue, Rejection, Task};
 use crate::{
     base::{key::RunKey, time::Time},
-    runs::volatile::QUERY_PATIENCE,
+    workflow::volatile::QUERY_TIMEOUT,
 };
 
 /// A worker that restarts has this long to poll again.
@@ -47,7 +47,7 @@ impl Queue {
     /// When the oldest query has waited long enough for a poll.
     pub(super) fn queries_end_at(&self) -> Time {
         let oldest = self.backlog.oldest_query().filter(|_| self.waiting.is_empty());
-        oldest.map_or(Time::NEVER, |queued_at| self.absent_at.max(queued_at + QUERY_PATIENCE))
+        oldest.map_or(Time::NEVER, |queued_at| self.absent_at.max(queued_at + QUERY_TIMEOUT))
     }
 
     /// Leaders changed at this time: workers may have lost their node, and back off before they call another.
@@ -74,15 +74,15 @@ impl Queue {
         out.push_back(Output::Silent { queue: self.key.clone(), runs });
     }
 
-    /// Refuses the queries that have waited long enough, unless a worker has come meanwhile.
-    pub(super) fn refuse_queries(&mut self, now: Time, out: &mut VecDeque<Output>) {
+    /// Rejects the queries that have waited long enough, unless a worker has come meanwhile.
+    pub(super) fn reject_queries(&mut self, now: Time, out: &mut VecDeque<Output>) {
         let silence = now.since(self.polled_at.unwrap_or(self.created_at));
         while silence >= SILENCE_MAX
             && self.waiting.is_empty()
-            && self.backlog.oldest_query().is_some_and(|queued_at| queued_at + QUERY_PATIENCE <= now)
+            && self.backlog.oldest_query().is_some_and(|queued_at| queued_at + QUERY_TIMEOUT <= now)
             && let Some(query) = self.backlog.pop_any()
         {
-            out.push_back(self.refuse(query, Refusal::Silent(silence)));
+            out.push_back(self.reject(query, Rejection::Silent(silence)));
         }
     }
 }

@@ -38,7 +38,7 @@ pub enum Asked {
     Done,
     Running,
     Closed(Box<Closed>),
-    Refused(Reject),
+    Rejected(Reject),
 }
 
 /// How a chain of runs ended.

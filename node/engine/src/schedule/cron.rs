@@ -18,7 +18,7 @@ use super::{
 };
 use crate::base::{go_duration, time::Time};
 
-/// Longer cron schedules are refused; one that names each value of each field has some 400 bytes.
+/// Longer cron schedules are rejected; one that names each value of each field has some 400 bytes.
 const CRON_BYTES_MAX: usize = 4096;
 
 /// Why a workflow's cron schedule cannot be followed.
@@ -42,8 +42,8 @@ pub enum CronError {
     Never,
 }
 
-/// The text with which a start is refused whose cron schedule has `error`.
-pub fn refusal(error: &CronError) -> &'static str {
+/// The text with which a start is rejected whose cron schedule has `error`.
+pub fn rejection(error: &CronError) -> &'static str {
     match error {
         CronError::Never => "invalid CronSchedule, no time can be found to satisfy the schedule",
         _ => "invalid CronSchedule.",
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_that_never_comes_is_refused() {
+    fn a_date_that_never_comes_is_rejected() {
         for never in ["0 0 31 2 *", "0 0 30 2 *", "0 0 31 4,6,9,11 *", "TZ=Asia/Tokyo * * 30-31 FEB ?"] {
             assert_eq!(check(never), Err(CronError::Never), "{never}");
         }
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule_is_refused() {
+    fn what_is_no_schedule_is_rejected() {
         for bad in [
             "",
             "1 2 3",

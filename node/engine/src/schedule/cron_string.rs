@@ -97,7 +97,7 @@ fn duration(text: &str) -> Result<prost_types::Duration, SpecError> {
     })
 }
 
-/// What the real server's parser says of a duration that is none.
+/// What Temporal's parser says of a duration that is none.
 fn fault(text: &str) -> String {
     let mut rest = text.trim_start_matches(['-', '+']);
     while !rest.is_empty() {

@@ -17,7 +17,7 @@ use prost::Message;
 
 use super::{
     ask::{Asked, Closed, is_passing},
-    fact::{Creation, ScheduleFact},
+    record::{Creation, ScheduleRecord},
     request::{self, ScheduleReply, ScheduleRequest, parse_token, token_bytes},
     state::{Action, Backfill, Flags, Given},
     turn::{Cause, ScheduleTurn},
@@ -52,7 +52,7 @@ pub fn decide(
         ScheduleRequest::Patch(patch) => Ok(self::patch(turn, patch)),
         ScheduleRequest::Delete => {
             let keep_until = turn.stamp.now + turn.stamp.limits.retention;
-            turn.fact(ScheduleFact::Ended { keep_until });
+            turn.record(ScheduleRecord::Ended { keep_until });
             Ok(ScheduleReply::Done)
         }
         ScheduleRequest::Create(_) => Err(request::exists(&id)),
@@ -72,7 +72,7 @@ fn create(
         return Err(request::exists(state.key.schedule_id()));
     }
     let (definition, flags) = define(create.schedule.clone().unwrap_or_default());
-    turn.fact(ScheduleFact::Created(Box::new(Creation {
+    turn.record(ScheduleRecord::Created(Box::new(Creation {
         at: turn.stamp.now,
         namespace: create.namespace.clone(),
         incarnation: turn.stamp.uuid(),
@@ -121,8 +121,8 @@ fn update(turn: &mut ScheduleTurn<'_>, update: &UpdateScheduleRequest) -> Result
     let search_attributes =
         update.search_attributes.as_ref().map(|attributes| given(&attributes.indexed_fields));
     let memo = update.memo.as_ref().map(|memo| given(&memo.fields));
-    turn.fact(ScheduleFact::Updated { at: turn.stamp.now, definition, search_attributes, memo });
-    turn.fact(ScheduleFact::Flagged(flags));
+    turn.record(ScheduleRecord::Updated { at: turn.stamp.now, definition, search_attributes, memo });
+    turn.record(ScheduleRecord::Flagged(flags));
     turn.process_times();
     Ok(ScheduleReply::Done)
 }
@@ -141,7 +141,7 @@ fn is_repeated(turn: &mut ScheduleTurn<'_>, request_id: &str) -> bool {
         return true;
     }
     if !request_id.is_empty() {
-        turn.fact(ScheduleFact::RequestSeen(request_id.to_owned()));
+        turn.record(ScheduleRecord::RequestSeen(request_id.to_owned()));
     }
     false
 }
@@ -150,7 +150,7 @@ fn apply_patch(turn: &mut ScheduleTurn<'_>, patch: &everlog_proto::api::schedule
     if let Some(trigger) = &patch.trigger_immediately {
         let at = trigger.scheduled_time.as_ref().map_or(turn.stamp.now, Time::from_proto);
         if !turn.buffer(at, at, trigger.overlap_policy, Cause::Trigger) {
-            turn.fact(ScheduleFact::Dropped(1));
+            turn.record(ScheduleRecord::Dropped(1));
         }
     }
     for backfill in &patch.backfill_request {
@@ -263,12 +263,12 @@ pub(crate) fn launch_answered(turn: &mut ScheduleTurn<'_>, number: u64, answer: 
         Asked::Started { run_id } => {
             // It was started this moment: no need to look.
             turn.seen_running.insert(run_id.clone());
-            turn.fact(ScheduleFact::Launched { number, run_id: run_id.clone(), at: turn.stamp.now });
+            turn.record(ScheduleRecord::Launched { number, run_id: run_id.clone(), at: turn.stamp.now });
             false
         }
-        Asked::Refused(reject) if is_passing(reject) && launch.give_up_at > turn.stamp.now => true,
+        Asked::Rejected(reject) if is_passing(reject) && launch.give_up_at > turn.stamp.now => true,
         _ => {
-            turn.fact(ScheduleFact::LaunchFailed { number });
+            turn.record(ScheduleRecord::LaunchFailed { number });
             false
         }
     }
@@ -280,7 +280,7 @@ pub(crate) fn closed(turn: &mut ScheduleTurn<'_>, run_id: &str, closed: &Closed)
     let workflow_id = running.workflow_id.clone();
     let result = closed.result.as_ref().map(|result| Given::from(result.encode_to_vec()));
     let failure = closed.failure.as_ref().map(|failure| Given::from(failure.encode_to_vec()));
-    turn.fact(ScheduleFact::Closed { run_id: run_id.to_owned(), status: closed.status, result, failure });
+    turn.record(ScheduleRecord::Closed { run_id: run_id.to_owned(), status: closed.status, result, failure });
     let policies = turn.compiled.schedule.policies.unwrap_or_default();
     if !policies.pause_on_failure || turn.state.flags.paused {
         return;

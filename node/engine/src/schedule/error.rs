@@ -1,4 +1,4 @@
-//! Why a specification cannot be followed, in the words of the real server.
+//! Why a specification cannot be followed, in the words of Temporal.
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
@@ -34,7 +34,7 @@ pub enum SpecError {
     ZoneData,
     #[error("invalid calendar spec: {}", join(.0))]
     Calendar(Vec<SpecError>),
-    /// The real server takes it, and computes.
+    /// Temporal takes it, and computes.
     #[error("specification is larger than {} bytes", super::spec::SPEC_BYTES_MAX)]
     TooLarge,
     #[error("comment is too long")]

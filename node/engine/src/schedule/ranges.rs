@@ -7,7 +7,7 @@ use super::{
     calendar::{YEAR_MAX, YEAR_MIN},
 };
 
-/// A field: its name in refusals, its bounds, and the names that it knows for values.
+/// A field: its name in rejections, its bounds, and the names that it knows for values.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Field {
     pub(super) name: &'static str,
@@ -88,7 +88,7 @@ pub(super) fn parse(field: Field, text: &str) -> Result<Vec<Range>, SpecError> {
     for part in text.split(',') {
         let (start, end, step) = bounds(field, part)?;
         if field.is_weekday() && end == SUNDAY_TOO {
-            // Days from 0 on have their Sunday. The real server takes those from 1 to 7 for these, and so
+            // Days from 0 on have their Sunday. Temporal takes those from 1 to 7 for these, and so
             // leaves Sunday out; so does this.
             let has_sunday = (SUNDAY_TOO - start) % step == 0;
             if has_sunday && (start > 1 || step > 1) {

@@ -49,12 +49,12 @@ pub(super) fn parse_token(bytes: &[u8]) -> i64 {
     bytes.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes))
 }
 
-/// The texts speak of the workflow that a schedule is on the real server: clients know them.
+/// The texts speak of the workflow that a schedule is on Temporal: clients know them.
 pub(super) fn not_found(schedule_id: &str) -> Reject {
     Reject::NotFound(format!("workflow not found for ID: temporal-sys-scheduler:{schedule_id}"))
 }
 
-/// As the real server's workflow answers a query that makes no sense to it.
+/// As Temporal's workflow answers a query that makes no sense to it.
 pub(super) fn no_range() -> Reject {
     let message = "missing or invalid query";
     let failure = Failure {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::{
-    fact::{ScheduleChange, evolve_change},
     list,
+    record::{ScheduleChange, evolve_change},
     state::{ScheduleKey, ScheduleState},
 };
 use crate::base::{
+    entity::EntityKey,
     key::block,
     rows::{self, ApplyError, Kind, Rows},
-    subject::SubjectKey,
     time::Time,
 };
 
@@ -89,7 +89,7 @@ fn push(bytes: &mut Vec<u8>, key: &ScheduleKey) {
     rows::push_text(bytes, key.schedule_id());
 }
 
-impl SubjectKey for ScheduleKey {
+impl EntityKey for ScheduleKey {
     type Change = ScheduleChange;
 
     fn of_change(change: &Self::Change) -> Self {

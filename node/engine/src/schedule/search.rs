@@ -126,7 +126,7 @@ impl Named {
     /// The first second from this one on at which an interval ends.
     fn next_hit(&self, from: i64) -> i64 {
         let hits = self.intervals.iter().map(|(interval, phase)| {
-            // Rounds towards zero, as the real server does around the epoch.
+            // Rounds towards zero, as Temporal does around the epoch.
             let ended = from.saturating_sub(1).saturating_sub(*phase) / interval;
             (ended + 1).saturating_mul(*interval).saturating_add(*phase)
         });

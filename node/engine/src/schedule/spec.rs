@@ -18,9 +18,9 @@ use super::{
 };
 use crate::base::time::{Time, duration};
 
-/// Longer comments of calendars are refused.
+/// Longer comments of calendars are rejected.
 const COMMENT_BYTES_MAX: usize = 200;
-/// Longer specifications are refused: each of their calendars takes part in each search.
+/// Longer specifications are rejected: each of their calendars takes part in each search.
 pub const SPEC_BYTES_MAX: usize = 128 * 1024;
 const SECOND_NANOS: i64 = 1_000_000_000;
 /// The end of [`YEAR_MAX`].
@@ -116,8 +116,8 @@ impl Spec {
             Found::Nothing | Found::Unfinished(_) => self.jitter_ms,
         };
         steps.take(all.taken());
-        let chance = xxh3_64_with_seed(&nominal.to_be_bytes(), seed) >> 32;
-        let millis = ((u128::from(chance) * u128::from(most)) >> 32) as i64;
+        let rng = xxh3_64_with_seed(&nominal.to_be_bytes(), seed) >> 32;
+        let millis = ((u128::from(rng) * u128::from(most)) >> 32) as i64;
         Time(time(nominal).0 + millis * 1_000_000)
     }
 }

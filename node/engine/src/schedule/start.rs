@@ -17,8 +17,8 @@ use super::{
 };
 use crate::base::{
     codec::Proto,
+    mutant::{self, Bug},
     payload,
-    planted::{self, Bug},
 };
 
 pub(crate) const STARTED_BY: &str = "TemporalScheduledById";
@@ -53,7 +53,7 @@ pub(crate) fn ask(state: &ScheduleState, schedule: &Schedule, launch: &Launch) -
         workflow_run_timeout: action.workflow_run_timeout,
         workflow_task_timeout: action.workflow_task_timeout,
         identity: identity(state),
-        request_id: if planted::is(Bug::LaunchRenamed) {
+        request_id: if mutant::is(Bug::LaunchRenamed) {
             format!("{}-{}", launch.request_id, state.version)
         } else {
             launch.request_id.clone()

@@ -1,4 +1,4 @@
-//! The state of one schedule: the fold of its facts.
+//! The state of one schedule: the fold of its records.
 //!
 //! What clients gave (the definition, memo, search attributes, results) is kept as the bytes that the log
 //! carries: messages with maps have no one encoding, and replicas must write the same bytes. What the engine
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::{
     codec::{self, CodecError},
     key::WorkflowKey,
-    planted::{self, Bug},
+    mutant::{self, Bug},
     time::Time,
 };
 
@@ -182,7 +182,7 @@ pub struct Backfill {
 }
 
 impl ScheduleState {
-    /// The state before the first fact.
+    /// The state before the first record.
     pub fn fresh(key: ScheduleKey) -> ScheduleState {
         ScheduleState {
             key,
@@ -227,7 +227,7 @@ impl ScheduleState {
 
     /// Whether somebody has to be asked for something: a leader does not let it out of its sight.
     pub fn owes(&self) -> bool {
-        let launches = !self.launching.is_empty() && !planted::is(Bug::LaunchForgotten);
+        let launches = !self.launching.is_empty() && !mutant::is(Bug::LaunchForgotten);
         let waits = !self.buffered.is_empty() && !self.running.is_empty();
         let stops = self.running.iter().any(|running| running.stop.is_some_and(|stop| !stop.delivered));
         let watches = !self.running.is_empty() && self.pauses_on_failure();

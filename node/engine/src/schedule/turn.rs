@@ -1,4 +1,4 @@
-//! One decision about a schedule in the making: a scratch copy of its state and the facts that led to it.
+//! One decision about a schedule in the making: a scratch copy of its state and the records that led to it.
 //!
 //! Every turn goes the same way: what has fallen due since the last turn takes effect, then the request, then
 //! backfills, then the buffer, and at the end the schedule says when it wants to be woken.
@@ -12,9 +12,8 @@ use everlog_proto::api::{
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::{
-    Spec, SpecError, Steps,
-    fact::{ScheduleFact, evolve},
-    overlap,
+    Spec, SpecError, Steps, overlap,
+    record::{ScheduleRecord, evolve},
     spec::Times,
     state::{Backfill, BufferedStart, Flags, IDLE_LIFE, Launch, ScheduleState},
 };
@@ -46,10 +45,10 @@ const BACKFILL_PAUSE: Duration = Duration::from_secs(1);
 const LISTED_TIMES_MAX: usize = 5;
 const DESCRIBED_TIMES_MAX: usize = 10;
 /// How long a start is tried again that somebody asked for.
-const MANUAL_LAUNCH_PATIENCE: Duration = Duration::from_secs(60);
+const MANUAL_LAUNCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for starts by the calendar: as long as they may be late, within these bounds.
-const LAUNCH_PATIENCE_MIN: Duration = Duration::from_secs(5);
-const LAUNCH_PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
+const LAUNCH_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+const LAUNCH_TIMEOUT_MAX: Duration = Duration::from_secs(60 * 60);
 const SECOND_NANOS: i64 = 1_000_000_000;
 
 /// A definition, taken apart once for as long as it stays in memory.
@@ -112,7 +111,7 @@ pub struct ScheduleTurn<'a> {
     pub stamp: &'a Stamp<'a>,
     pub state: ScheduleState,
     pub compiled: Arc<Compiled>,
-    pub facts: Vec<ScheduleFact>,
+    pub records: Vec<ScheduleRecord>,
     /// Runs of which is known that they still run, although starts are waiting.
     pub seen_running: BTreeSet<String>,
     pub steps: Steps,
@@ -134,7 +133,7 @@ impl<'a> ScheduleTurn<'a> {
             stamp,
             state,
             compiled,
-            facts: Vec::new(),
+            records: Vec::new(),
             seen_running,
             steps,
             fruitless,
@@ -142,18 +141,18 @@ impl<'a> ScheduleTurn<'a> {
         }
     }
 
-    pub fn fact(&mut self, fact: ScheduleFact) {
-        evolve(&mut self.state, &fact);
-        if matches!(fact, ScheduleFact::Created(_) | ScheduleFact::Updated { .. }) {
+    pub fn record(&mut self, record: ScheduleRecord) {
+        evolve(&mut self.state, &record);
+        if matches!(record, ScheduleRecord::Created(_) | ScheduleRecord::Updated { .. }) {
             self.compiled = Compiled::new(&self.state);
         }
-        self.facts.push(fact);
+        self.records.push(record);
     }
 
     pub fn change_flags(&mut self, change: impl FnOnce(&mut Flags)) {
         let mut flags = self.state.flags.clone();
         change(&mut flags);
-        self.fact(ScheduleFact::Flagged(flags));
+        self.record(ScheduleRecord::Flagged(flags));
     }
 
     /// Times of the specification, as far as this turn's steps reach.
@@ -172,14 +171,14 @@ impl<'a> ScheduleTurn<'a> {
         if self.compiled.spec.is_err() || !self.state.may_act(false) {
             // Time that passes in a pause is not made up for.
             if now > from {
-                self.fact(ScheduleFact::Processed(now));
+                self.record(ScheduleRecord::Processed(now));
             }
             return;
         }
         let catchup_window = self.compiled.catchup_window();
         let times = self.search(from, now, TIMES_PER_TURN_MAX);
         // Not worth an entry of its own.
-        let idle = times.complete && times.due.is_empty() && self.facts.is_empty();
+        let idle = times.complete && times.due.is_empty() && self.records.is_empty();
         let woken = self.state.wake.is_some_and(|wake| wake <= now);
         let (mut missed, mut dropped) = (0, 0);
         for due in times.due {
@@ -193,13 +192,13 @@ impl<'a> ScheduleTurn<'a> {
             }
         }
         if missed > 0 {
-            self.fact(ScheduleFact::Missed(missed));
+            self.record(ScheduleRecord::Missed(missed));
         }
         if dropped > 0 {
-            self.fact(ScheduleFact::Dropped(dropped));
+            self.record(ScheduleRecord::Dropped(dropped));
         }
         if times.searched > from && (woken || !idle) {
-            self.fact(ScheduleFact::Processed(times.searched));
+            self.record(ScheduleRecord::Processed(times.searched));
         }
     }
 
@@ -210,7 +209,14 @@ impl<'a> ScheduleTurn<'a> {
         }
         let number = self.state.next_start;
         let (manual, triggered) = (cause != Cause::Spec, cause == Cause::Trigger);
-        self.fact(ScheduleFact::Buffered(BufferedStart { number, nominal, at, overlap, manual, triggered }));
+        self.record(ScheduleRecord::Buffered(BufferedStart {
+            number,
+            nominal,
+            at,
+            overlap,
+            manual,
+            triggered,
+        }));
         // Whether something still runs has to be found out again.
         self.seen_running.clear();
         true
@@ -218,9 +224,9 @@ impl<'a> ScheduleTurn<'a> {
 
     pub fn add_backfill(&mut self, backfill: Backfill) {
         if self.state.backfills.len() >= BUFFERED_STARTS_MAX {
-            self.fact(ScheduleFact::Dropped(1));
+            self.record(ScheduleRecord::Dropped(1));
         } else {
-            self.fact(ScheduleFact::BackfillAdded(backfill));
+            self.record(ScheduleRecord::BackfillAdded(backfill));
         }
     }
 
@@ -238,10 +244,10 @@ impl<'a> ScheduleTurn<'a> {
             for due in &times.due {
                 self.buffer(due.nominal, due.at, backfill.overlap, Cause::Backfill);
             }
-            self.fact(if times.complete {
-                ScheduleFact::BackfillEnded
+            self.record(if times.complete {
+                ScheduleRecord::BackfillEnded
             } else {
-                ScheduleFact::BackfillMoved(times.searched)
+                ScheduleRecord::BackfillMoved(times.searched)
             });
             budget -= times.due.len();
         }
@@ -256,18 +262,18 @@ impl<'a> ScheduleTurn<'a> {
         }
         if super::start::action(&self.compiled.schedule).is_none() {
             let numbers = state.buffered.iter().map(|start| start.number).collect();
-            self.fact(ScheduleFact::Unbuffered(numbers));
+            self.record(ScheduleRecord::Unbuffered(numbers));
             return;
         }
         let compiled = self.compiled.clone();
         let is_running = !state.running.is_empty();
         let sorted = overlap::sort(&state.buffered, is_running, |policy| compiled.resolve(policy));
         if !sorted.skipped.is_empty() {
-            self.fact(ScheduleFact::Skipped(sorted.skipped.len() as i64));
-            self.fact(ScheduleFact::Unbuffered(sorted.skipped));
+            self.record(ScheduleRecord::Skipped(sorted.skipped.len() as i64));
+            self.record(ScheduleRecord::Unbuffered(sorted.skipped));
         }
         if !sorted.replaced.is_empty() {
-            self.fact(ScheduleFact::Unbuffered(sorted.replaced));
+            self.record(ScheduleRecord::Unbuffered(sorted.replaced));
         }
         let beside = sorted.beside.into_iter().map(|start| (start, false));
         for (start, tracked) in beside.chain(sorted.alone.map(|start| (start, true))) {
@@ -278,33 +284,33 @@ impl<'a> ScheduleTurn<'a> {
             Some(stop) => sorted.terminate && !stop.terminate,
         });
         if to_stop {
-            self.fact(ScheduleFact::StopWanted { terminate: sorted.terminate });
+            self.record(ScheduleRecord::StopWanted { terminate: sorted.terminate });
         }
     }
 
     fn launch(&mut self, start: BufferedStart, tracked: bool) {
         if !self.state.may_act(start.manual) {
-            self.fact(ScheduleFact::Unbuffered(vec![start.number]));
+            self.record(ScheduleRecord::Unbuffered(vec![start.number]));
             return;
         }
         if !start.manual && self.state.flags.limited_actions {
             self.change_flags(|flags| flags.remaining_actions -= 1);
         }
         let now = self.stamp.now;
-        let patience = if start.manual {
-            MANUAL_LAUNCH_PATIENCE
+        let timeout = if start.manual {
+            MANUAL_LAUNCH_TIMEOUT
         } else {
             let deadline = start.at + self.compiled.catchup_window();
-            deadline.since(now).clamp(LAUNCH_PATIENCE_MIN, LAUNCH_PATIENCE_MAX)
+            deadline.since(now).clamp(LAUNCH_TIMEOUT_MIN, LAUNCH_TIMEOUT_MAX)
         };
         let launch = Launch {
             workflow_id: self.workflow_id(&start),
             request_id: request_id(&self.state.incarnation, start.number),
             tracked,
-            give_up_at: now + patience,
+            give_up_at: now + timeout,
             start,
         };
-        self.fact(ScheduleFact::Launching(launch));
+        self.record(ScheduleRecord::Launching(launch));
     }
 
     /// The action's id and the second of the start. A trigger adds its number if a workflow with that id may
@@ -327,16 +333,16 @@ impl<'a> ScheduleTurn<'a> {
     pub fn settle(&mut self) {
         if !self.state.is_open() {
             if self.state.closed_until.is_some_and(|until| until <= self.stamp.now) && !self.state.forgotten {
-                self.fact(ScheduleFact::Forgotten);
+                self.record(ScheduleRecord::Forgotten);
             }
             return;
         }
         self.process_backfills();
         loop {
-            let before = self.facts.len();
+            let before = self.records.len();
             self.process_buffer();
             // What was dropped makes room for a decision about what stayed.
-            if self.facts.len() == before || !self.state.launching.is_empty() {
+            if self.records.len() == before || !self.state.launching.is_empty() {
                 break;
             }
         }
@@ -357,13 +363,13 @@ impl<'a> ScheduleTurn<'a> {
         let life = self.end_of_idle_life(next);
         if life.is_some_and(|end| end <= self.stamp.now) {
             let keep_until = self.stamp.now + self.stamp.limits.retention;
-            self.fact(ScheduleFact::Ended { keep_until });
+            self.record(ScheduleRecord::Ended { keep_until });
             return;
         }
         let backfill = more.then(|| self.stamp.now + BACKFILL_PAUSE);
         let wake = [next, backfill, life].into_iter().flatten().min();
         if (wake, &future) != (self.state.wake, &self.state.future) {
-            self.fact(ScheduleFact::Foreseen { wake, future });
+            self.record(ScheduleRecord::Foreseen { wake, future });
         }
     }
 
@@ -381,8 +387,8 @@ impl<'a> ScheduleTurn<'a> {
         self.fruitless = 0;
         let backfills = self.state.backfills.len();
         if backfills > 0 {
-            (0..backfills).for_each(|_| self.fact(ScheduleFact::BackfillEnded));
-            self.fact(ScheduleFact::Dropped(backfills as i64));
+            (0..backfills).for_each(|_| self.record(ScheduleRecord::BackfillEnded));
+            self.record(ScheduleRecord::Dropped(backfills as i64));
         }
         if !self.state.flags.paused {
             self.change_flags(|flags| {

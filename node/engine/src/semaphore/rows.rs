@@ -1,10 +1,10 @@
 //! How a semaphore lies in the tables: a row for each ticket, in the order of the line.
 
-use super::{Holder, SemaphoreChange, SemaphoreFact, SemaphoreKey, Slot, Ticket};
+use super::{Holder, SemaphoreChange, SemaphoreKey, SemaphoreRecord, Slot, Ticket};
 use crate::base::{
     codec::{self, CodecError},
+    entity::EntityKey,
     rows::{self, ApplyError, Kind, Rows},
-    subject::SubjectKey,
     time::Time,
 };
 
@@ -70,7 +70,7 @@ pub fn parse_wake(row: &[u8]) -> Option<SemaphoreKey> {
     Some(SemaphoreKey::new(namespace_id, rows::take_text(rest)?.0))
 }
 
-impl SubjectKey for SemaphoreKey {
+impl EntityKey for SemaphoreKey {
     type Change = SemaphoreChange;
 
     fn of_change(change: &Self::Change) -> Self {
@@ -83,17 +83,17 @@ impl SubjectKey for SemaphoreKey {
 
     fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError> {
         let row = |list, ticket| key(&change.key, list, &place(ticket));
-        for fact in &change.facts {
-            match fact {
-                SemaphoreFact::Waits(ticket) => {
+        for record in &change.records {
+            match record {
+                SemaphoreRecord::Waits(ticket) => {
                     let wanted = Slot { ticket: ticket.clone(), is_confirmed: false };
                     rows.upsert(row(List::Waiting, ticket), wanted.encode());
                 }
-                SemaphoreFact::StopsWaiting(ticket) => rows.delete(row(List::Waiting, ticket)),
-                SemaphoreFact::Holds(slot) => rows.upsert(row(List::Holding, &slot.ticket), slot.encode()),
-                SemaphoreFact::Released(ticket) => rows.delete(row(List::Holding, ticket)),
-                SemaphoreFact::Busy(true) => rows.upsert(wake_key(&change.key), Vec::new()),
-                SemaphoreFact::Busy(false) => rows.delete(wake_key(&change.key)),
+                SemaphoreRecord::StopsWaiting(ticket) => rows.delete(row(List::Waiting, ticket)),
+                SemaphoreRecord::Holds(slot) => rows.upsert(row(List::Holding, &slot.ticket), slot.encode()),
+                SemaphoreRecord::Released(ticket) => rows.delete(row(List::Holding, ticket)),
+                SemaphoreRecord::Busy(true) => rows.upsert(wake_key(&change.key), Vec::new()),
+                SemaphoreRecord::Busy(false) => rows.delete(wake_key(&change.key)),
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Actors of one kind: for each subject that something happens to, a struct with a queue, not a task.
+//! Actors of one kind: for each entity that something happens to, a struct with a queue, not a task.
 //!
 //! An actor is activated by its first request, or by a row whose time has come. While a batch of its is on its way
 //! through the log, requests wait; when it is committed, all that wait are decided together into the next batch. An
@@ -20,25 +20,25 @@ use super::{
 use crate::{
     base::{
         audit::{Act, Attempt},
+        entity::EntityKey,
         reject::Reject,
         rows,
         stamp::Stamp,
-        subject::SubjectKey,
         time::Time,
     },
-    runs::reply::Reply,
-    subject::entry::Part,
+    entity::entry::Part,
+    workflow::reply::Reply,
 };
 
 /// Requests that may wait for one actor.
 pub const ACTOR_WAITING_MAX: usize = 20_000;
-/// Due subjects of a kind that are woken in one turn.
+/// Due entities of a kind that are woken in one turn.
 pub const WAKES_PER_TURN_MAX: usize = 512;
-/// Due subjects of a kind whose decisions are on their way through the log. Who calls meanwhile waits for no more than
+/// Due entities of a kind whose decisions are on their way through the log. Who calls meanwhile waits for no more than
 /// these, however many fall due in the same second.
 pub(super) const WOKEN_MAX: usize = 12;
 /// As many more are woken after this time, however long the log takes.
-pub(super) const WOKEN_PATIENCE: Duration = Duration::from_millis(50);
+pub(super) const WOKEN_TIMEOUT: Duration = Duration::from_millis(50);
 /// An actor tells others what it owes, and looks at the time, when no request waits for it; or after this time.
 const BUSY_MAX: Duration = Duration::from_millis(20);
 /// Rows that fall due within one such span are read slot by slot, since those of a slot share their blocks.
@@ -48,12 +48,12 @@ const STEPS_PER_TURN_MAX: usize = crate::schedule::turn::STEPS_PER_TURN_MAX;
 
 /// A kind of thing that a shard keeps. Each has a file beside this one.
 pub(super) trait Actor: Debug + Sized {
-    type Key: SubjectKey;
+    type Key: EntityKey;
     type Request: Debug;
-    /// The facts of one turn.
+    /// The records of one turn.
     type Changes: Debug + Default;
 
-    /// Rows that wake subjects, if time does.
+    /// Rows that wake entities, if time does.
     const WAKE_ROWS: Option<rows::Kind>;
     /// Set if those rows name no time. A sweep then wakes all that have one, slowly, and begins again after this pause.
     const SWEEP_PAUSE: Option<Duration> = None;
@@ -143,7 +143,7 @@ pub(super) trait Actor: Debug + Sized {
         Vec::new()
     }
 
-    /// The subject, and its run if it has runs, that a row wakes.
+    /// The entity, and its run if it has runs, that a row wakes.
     fn of_wake_row(_row: &[u8]) -> Option<(Self::Key, String)> {
         None
     }
@@ -176,12 +176,12 @@ pub(super) struct Batch<C> {
 }
 
 impl<C> Batch<C> {
-    /// The record of a call that was just decided. Before it, the batch `had` so many facts.
+    /// The record of a call that was just decided. Before it, the batch `had` so many records.
     fn record(&mut self, call: Option<Call>, attempt: Attempt, had: usize) -> Option<Act> {
-        let has_changed = self.weight.facts() > had;
+        let has_changed = self.weight.records() > had;
         let answer = self.replies.iter().chain(&self.at_once).rfind(|(caller, _)| Some(*caller) == call);
         let reject = match answer {
-            Some((_, Err(reject) | Ok(Reply::Refused(reject)))) => Some(reject),
+            Some((_, Err(reject) | Ok(Reply::Rejected(reject)))) => Some(reject),
             _ => None,
         };
         let act = (has_changed || !attempt.is_routine).then(|| attempt.act.decided(has_changed, reject));
@@ -200,7 +200,7 @@ impl<C> Batch<C> {
     fn is_full(&self) -> bool {
         // To split the requests to one large run would only write it more often.
         let is_heavy =
-            if self.outputs.len() > 1 { self.weight.is_full() } else { self.weight.is_full_of_facts() };
+            if self.outputs.len() > 1 { self.weight.is_full() } else { self.weight.is_full_of_records() };
         is_heavy || self.steps >= STEPS_PER_TURN_MAX
     }
 }
@@ -241,7 +241,7 @@ struct Asleep {
     wake: Option<Time>,
 }
 
-/// Rows of one slot that wake subjects that are not in memory.
+/// Rows of one slot that wake entities that are not in memory.
 #[derive(Debug, Default)]
 struct Sleeping {
     /// When the first of them is due.
@@ -428,7 +428,7 @@ impl<A: Actor> Actors<A> {
             }
         }
         if room > 0 && self.woken >= full {
-            self.patient_until = now + WOKEN_PATIENCE;
+            self.patient_until = now + WOKEN_TIMEOUT;
             self.are_rows_first ^= true;
         }
     }
@@ -472,7 +472,7 @@ impl<A: Actor> Actors<A> {
             self.wake_slot(now, slot, full - self.woken, world, proposer);
         }
         if A::SWEEP_PAUSE.is_some() && self.woken > woken {
-            self.sweep_at = now + WOKEN_PATIENCE;
+            self.sweep_at = now + WOKEN_TIMEOUT;
         }
     }
 
@@ -584,15 +584,15 @@ impl<A: Actor> Actors<A> {
         self.touch(now, key, proposer);
     }
 
-    /// A queue refused a task of this run, or nobody could be reached with a message of it.
-    pub(super) fn refused(&mut self, now: Time, key: &A::Key, run_id: &str, proposer: &mut Proposer) {
+    /// A queue rejected a task of this run, or nobody could be reached with a message of it.
+    pub(super) fn rejected(&mut self, now: Time, key: &A::Key, run_id: &str, proposer: &mut Proposer) {
         if let Some(active) = self.active.get_mut(key) {
             let of_run = active.actor.outgoing().filter(|(id, _)| ***id == *run_id);
-            of_run.for_each(|(_, outgoing)| outgoing.refused(now));
+            of_run.for_each(|(_, outgoing)| outgoing.rejected(now));
             self.touch(now, key, proposer);
         } else if let Some(parked) = self.parked.get_mut(key) {
             let of_run = parked.runs.iter_mut().filter(|(id, _)| **id == *run_id);
-            if let Some(at) = of_run.filter_map(|(_, parked)| parked.refused(now)).min() {
+            if let Some(at) = of_run.filter_map(|(_, parked)| parked.rejected(now)).min() {
                 let at = parked.wake.map_or(at, |wake| wake.min(at));
                 self.look_at(key.clone(), at);
             }
@@ -728,7 +728,7 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// Sleeping subjects cost no memory: their rows wake them. Those that others have been told of cost little.
+    /// Sleeping entities cost no memory: their rows wake them. Those that others have been told of cost little.
     pub(super) fn drop_idle(&mut self, now: Time) {
         while let Some((since, key)) = self.idle.pop_first() {
             if self.idle.len() < A::IDLE_MAX && since + A::IDLE_KEPT > now {
@@ -736,7 +736,7 @@ impl<A: Actor> Actors<A> {
                 break;
             }
             let Some(Active { mut actor, wake, .. }) = self.active.remove(&key) else { continue };
-            // The row of a task that waits may lie in the past, and says nothing of its time-outs then.
+            // The row of a task that waits may lie in the past, and says nothing of its timeouts then.
             let has_past_row = actor.row_wakes().iter().any(|(_, at)| *at <= now);
             let park = |(id, outgoing): (&Arc<str>, &mut Outgoing)| {
                 let stays = has_past_row && outgoing.is_held();
@@ -797,7 +797,7 @@ impl<A: Actor> Active<A> {
             match waiting {
                 Waiting::Request(call, request) => {
                     let (attempt, had) =
-                        (call.and_then(|call| proposer.take_attempt(call)), batch.weight.facts());
+                        (call.and_then(|call| proposer.take_attempt(call)), batch.weight.records());
                     stamp.principal = attempt.as_ref().map(|attempt| &attempt.act.principal);
                     self.actor.decide(call, request, &stamp, &mut batch, world);
                     acts.extend(attempt.and_then(|attempt| batch.record(call, attempt, had)));

@@ -9,12 +9,12 @@ use everlog_proto::api::{
 
 use crate::{
     base::{codec::Proto, reject::Reject},
-    runs::{
+    schedule::ask::{Ask, Asked, Closed},
+    workflow::{
         execution::Execution,
         reply::Reply,
         request::{Request, Until},
     },
-    schedule::ask::{Ask, Asked, Closed},
 };
 
 impl Ask {
@@ -72,8 +72,8 @@ impl Ask {
                 Asked::Closed(Box::new(closed(execution, last_event(execution))))
             }
             (Ask::Watch { .. }, Err(Reject::NotFound(_))) => unknown_end(),
-            (_, Err(reject)) => Asked::Refused(reject),
-            (_, Ok(_)) => Asked::Refused(Reject::Internal("unexpected answer to a schedule".to_owned())),
+            (_, Err(reject)) => Asked::Rejected(reject),
+            (_, Ok(_)) => Asked::Rejected(Reject::Internal("unexpected answer to a schedule".to_owned())),
         }
     }
 }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     base::{
-        planted::{self, Bug},
+        mutant::{self, Bug},
         rows::Kind,
         stamp::Stamp,
         time::Time,
@@ -17,11 +17,11 @@ use crate::{
     deployment::{
         DeploymentKey, DeploymentState,
         decide::{DeploymentTurn, decide},
-        fact::{DeploymentChange, DeploymentFact},
+        record::{DeploymentChange, DeploymentRecord},
         request::DeploymentRequest,
     },
-    runs::reply::Reply,
-    subject::entry::Part,
+    entity::entry::Part,
+    workflow::reply::Reply,
 };
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(super) struct Deployment {
 impl Actor for Deployment {
     type Key = DeploymentKey;
     type Request = DeploymentRequest;
-    type Changes = Vec<DeploymentFact>;
+    type Changes = Vec<DeploymentRecord>;
 
     const WAKE_ROWS: Option<Kind> = None;
 
@@ -47,18 +47,18 @@ impl Actor for Deployment {
         call: Option<Call>,
         request: DeploymentRequest,
         stamp: &Stamp<'_>,
-        batch: &mut Batch<Vec<DeploymentFact>>,
+        batch: &mut Batch<Vec<DeploymentRecord>>,
         _: &dyn World,
     ) {
         let state = self.state.as_deref().cloned();
         let before = state.unwrap_or_else(|| DeploymentState::fresh(self.key.clone()));
         let mut turn = DeploymentTurn::new(stamp, before);
         let outcome = decide(&mut turn, self.state.is_some(), &request);
-        let outcome = outcome.and_then(|reply| prove(&turn.facts).map(|()| reply));
-        if outcome.is_ok() && !turn.facts.is_empty() {
+        let outcome = outcome.and_then(|reply| prove(&turn.records).map(|()| reply));
+        if outcome.is_ok() && !turn.records.is_empty() {
             batch.kinds.push(request.kind());
-            batch.weight.add(&turn.facts);
-            batch.changes.append(&mut turn.facts);
+            batch.weight.add(&turn.records);
+            batch.changes.append(&mut turn.records);
             self.state = Some(Arc::new(turn.state));
         }
         batch.replies.extend(call.map(|call| (call, outcome.map(Reply::Deployment))));
@@ -68,16 +68,16 @@ impl Actor for Deployment {
         self.state.as_ref().is_some_and(|state| state.deleted)
     }
 
-    fn seal(&mut self, _: &Stamp<'_>, batch: &mut Batch<Vec<DeploymentFact>>) -> Option<Part> {
-        let facts = std::mem::take(&mut batch.changes);
-        let state = self.state.as_mut().filter(|_| !facts.is_empty())?;
-        if planted::is(Bug::VersionChangeAnsweredEarly) {
+    fn seal(&mut self, _: &Stamp<'_>, batch: &mut Batch<Vec<DeploymentRecord>>) -> Option<Part> {
+        let records = std::mem::take(&mut batch.changes);
+        let state = self.state.as_mut().filter(|_| !records.is_empty())?;
+        if mutant::is(Bug::VersionChangeAnsweredEarly) {
             batch.at_once.append(&mut batch.replies);
         }
         let version = state.version;
         Arc::make_mut(state).version += 1;
         let (key, prepared) = (self.key.clone(), Some(state.clone()));
-        Some(Part::Deployment(DeploymentChange { key, version, facts, prepared }))
+        Some(Part::Deployment(DeploymentChange { key, version, records, prepared }))
     }
 
     fn let_go(&mut self) -> Option<Time> {

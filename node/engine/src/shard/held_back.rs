@@ -1,8 +1,8 @@
 //! Tasks that their queues had no room for.
 //!
-//! A queue keeps some ten thousand tasks; what is owed is in the state of the runs. So a task that was refused is not
+//! A queue keeps some ten thousand tasks; what is owed is in the state of the runs. So a task that was rejected is not
 //! offered again by a clock of its own, which would load its run each time: the shard keeps who owes one, in order, in
-//! some hundred bytes. After a while a few are offered again, the most urgent first. If none of them is refused
+//! some hundred bytes. After a while a few are offered again, the most urgent first. If none of them is rejected
 //! there is room, and soon the next follow, twice as many.
 //!
 //! Nobody tells the shard when a run owes nothing any more, because it was terminated or took too long. So for each
@@ -15,18 +15,18 @@ use std::{
     time::Duration,
 };
 
-use super::{NoRoom, OfferedTask};
+use super::{OfferedTask, QueueFull};
 use crate::{
     base::{fairness, key::RunKey, time::Time},
-    runs::todo::OwedTask,
+    workflow::pending::PendingRowTask,
 };
 
 /// Tasks that are offered together.
 const TASKS_MIN: usize = 16;
 const TASKS_MAX: usize = 256;
-/// Behind those, if none was refused: a busy queue on another node may take its time to say so.
+/// Behind those, if none was rejected: a busy queue on another node may take its time to say so.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
-/// Behind a refusal, twice as long each time: the queue has work for its workers until we come back.
+/// Behind a rejection, twice as long each time: the queue has work for its workers until we come back.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// With two, at most half of what is here is out of date.
@@ -46,8 +46,8 @@ struct Held {
     again_at: Time,
     next: usize,
     pause: Duration,
-    /// Whether one was refused of those that were offered last: it speaks for all.
-    was_refused: bool,
+    /// Whether one was rejected of those that were offered last: it speaks for all.
+    was_rejected: bool,
     /// How many are to be looked at, whether they still owe anything, and behind which to go on.
     unchecked: usize,
     checked: Option<Owing>,
@@ -75,7 +75,7 @@ impl Owner {
 impl Held {
     fn new(again_at: Time) -> Held {
         let (owing, next, pause) = (BTreeSet::new(), TASKS_MIN, PAUSE_MIN);
-        Held { owing, again_at, next, pause, was_refused: false, unchecked: 0, checked: None }
+        Held { owing, again_at, next, pause, was_rejected: false, unchecked: 0, checked: None }
     }
 
     fn insert(&mut self, owing: Owing) {
@@ -95,8 +95,8 @@ impl Held {
         }
     }
 
-    fn refused(&mut self, now: Time) {
-        if !std::mem::replace(&mut self.was_refused, true) {
+    fn rejected(&mut self, now: Time) {
+        if !std::mem::replace(&mut self.was_rejected, true) {
             self.again_at = now + self.pause;
             self.pause = (2 * self.pause).min(PAUSE_MAX);
             self.next = TASKS_MIN;
@@ -110,20 +110,20 @@ impl HeldBack {
     }
 
     /// A queue has no room for a task.
-    pub(super) fn add(&mut self, now: Time, refusal: NoRoom) {
-        let NoRoom { queue, lane, run, task, priority, queued_at } = refusal;
+    pub(super) fn add(&mut self, now: Time, rejection: QueueFull) {
+        let QueueFull { queue, lane, run, task, priority, queued_at } = rejection;
         let lane = (run.workflow.namespace_id.clone(), queue, Some(lane));
         let untold = (lane.0.clone(), lane.1.clone(), None);
         if let Some(untold) = self.queues.get_mut(&untold) {
-            untold.refused(now);
+            untold.rejected(now);
         }
         let held = self.queues.entry(lane).or_insert_with(|| Held::new(now));
         held.insert((priority, queued_at, Owner::of(run, &task)));
-        held.refused(now);
+        held.rejected(now);
     }
 
     /// Many wait for the same workers, and their queue has been told of enough for now.
-    pub(super) fn add_untold(&mut self, now: Time, run: RunKey, task: &OwedTask) {
+    pub(super) fn add_untold(&mut self, now: Time, run: RunKey, task: &PendingRowTask) {
         let lane = (run.workflow.namespace_id.clone(), task.queue.clone(), None);
         let held = self.queues.entry(lane).or_insert_with(|| Held::new(now + NEXT_AFTER));
         held.owing.insert((fairness::priority(task.priority_key), task.since, Owner::Workflow(run)));
@@ -141,7 +141,7 @@ impl HeldBack {
             if held.again_at > now {
                 return true;
             }
-            if !std::mem::take(&mut held.was_refused) {
+            if !std::mem::take(&mut held.was_rejected) {
                 held.pause = PAUSE_MIN;
             }
             for _ in 0..held.next {
@@ -171,8 +171,8 @@ mod tests {
     use super::*;
     use crate::base::key::WorkflowKey;
 
-    fn refusal(queue: &str, number: usize, priority: i32) -> NoRoom {
-        NoRoom {
+    fn rejection(queue: &str, number: usize, priority: i32) -> QueueFull {
+        QueueFull {
             queue: queue.to_owned(),
             lane: "lane".to_owned(),
             run: WorkflowKey::new("namespace", &number.to_string()).run("run"),
@@ -192,7 +192,7 @@ mod tests {
                 let Owner::Workflow(run) = owner else { panic!("{owner:?}") };
                 if !has_room {
                     let number = run.workflow.workflow_id.parse().expect("a number");
-                    held.add(now, refusal("full", number, 3));
+                    held.add(now, rejection("full", number, 3));
                 }
             }
         }
@@ -203,7 +203,7 @@ mod tests {
     fn a_full_queue_is_asked_seldom_and_then_filled_quickly() {
         let (mut held, start) = (HeldBack::default(), Time(0));
         for number in 0..10_000 {
-            held.add(start, refusal("full", number, 3));
+            held.add(start, rejection("full", number, 3));
         }
         let (asked, now) = offer(&mut held, start, start + Duration::from_secs(600), false);
         assert!((60 * TASKS_MIN..80 * TASKS_MIN).contains(&asked), "{asked} offers in ten minutes");
@@ -215,7 +215,7 @@ mod tests {
     fn the_most_urgent_and_then_the_oldest_goes_first() {
         let mut held = HeldBack::default();
         for (number, priority) in [(7, 3), (5, 3), (9, 1), (3, 5)] {
-            held.add(Time(0), refusal("full", number, priority));
+            held.add(Time(0), rejection("full", number, priority));
         }
         let ids = held.due(Time(0) + PAUSE_MIN).into_iter().map(|owner| match owner {
             Owner::Workflow(run) | Owner::Activity(run) => run.workflow.workflow_id.to_string(),
@@ -227,13 +227,13 @@ mod tests {
     #[test]
     fn what_a_full_queue_was_not_told_of_waits_like_the_others() {
         let (mut held, mut now, mut offered) = (HeldBack::default(), Time(0), 0);
-        let task = OwedTask { queue: "full".to_owned(), since: now, ..OwedTask::default() };
+        let task = PendingRowTask { queue: "full".to_owned(), since: now, ..PendingRowTask::default() };
         for number in 0..5_000 {
             held.add_untold(now, WorkflowKey::new("namespace", &number.to_string()).run("run"), &task);
         }
         while now < Time(0) + Duration::from_secs(600) {
             for _ in held.due(now) {
-                held.add(now, refusal("full", offered, 3));
+                held.add(now, rejection("full", offered, 3));
                 offered += 1;
             }
             now = held.wake_at().expect("they wait").max(now);
@@ -244,8 +244,8 @@ mod tests {
     #[test]
     fn a_queue_that_moves_is_tried_at_once() {
         let mut held = HeldBack::default();
-        held.add(Time(0), refusal("full", 1, 3));
-        held.add(Time(0), refusal("other", 2, 3));
+        held.add(Time(0), rejection("full", 1, 3));
+        held.add(Time(0), rejection("other", 2, 3));
         assert!(held.due(Time(1)).is_empty());
         held.moved(Time(1));
         assert_eq!(held.due(Time(1)).len(), 2);

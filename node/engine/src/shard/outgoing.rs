@@ -12,17 +12,17 @@ use std::{
 use super::{Offer, OfferedTask};
 use crate::{
     base::{key::slot, time::Time},
-    runs::message::{Message, Subject},
+    workflow::message::{Entity, Message},
 };
 
 const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const OFFER_INTERVAL_MAX: Duration = Duration::from_secs(5 * 60);
 /// How soon a task is offered again after it could not be: soon at first, since the queue may only be moving.
-const OFFER_AFTER_REFUSAL_MIN: Duration = Duration::from_millis(200);
-const OFFER_AFTER_REFUSAL_MAX: Duration = Duration::from_secs(10);
+const OFFER_AFTER_REJECTION_MIN: Duration = Duration::from_millis(200);
+const OFFER_AFTER_REJECTION_MAX: Duration = Duration::from_secs(10);
 /// More doublings than any of these intervals needs.
 const DOUBLINGS_MAX: u32 = 10;
-/// A call that was not answered for so long was lost: its own time-outs are shorter.
+/// A call that was not answered for so long was lost: its own timeouts are shorter.
 const CALL_LOST_AFTER: Duration = Duration::from_secs(30);
 /// How long a child waits for its release before it asks for it.
 const ASK_AFTER: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ const ASK_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     offered: BTreeMap<OfferedTask, Offered>,
-    sent: BTreeMap<Subject, Backoff>,
+    sent: BTreeMap<Entity, Backoff>,
 }
 
 /// The same while the run is not in memory: a hundred thousand tasks may wait for workers. Offers are repeated without
@@ -39,7 +39,7 @@ pub(super) struct Outgoing {
 #[derive(Debug, Default)]
 pub(super) struct Parked {
     offered: Vec<Offered>,
-    sent: Vec<(Subject, Backoff)>,
+    sent: Vec<(Entity, Backoff)>,
 }
 
 #[derive(Debug)]
@@ -61,10 +61,10 @@ impl Backoff {
         Backoff { again_at: now + interval, times: times + 1 }
     }
 
-    /// It was refused.
+    /// It was rejected.
     fn put_off(&mut self, now: Time) {
-        let interval = doubled(OFFER_AFTER_REFUSAL_MIN, self.times.saturating_sub(1));
-        self.again_at = self.again_at.min(now + interval.min(OFFER_AFTER_REFUSAL_MAX));
+        let interval = doubled(OFFER_AFTER_REJECTION_MIN, self.times.saturating_sub(1));
+        self.again_at = self.again_at.min(now + interval.min(OFFER_AFTER_REJECTION_MAX));
     }
 }
 
@@ -100,30 +100,30 @@ impl Outgoing {
     /// The messages that are to be sent now, of all that are owed.
     pub(super) fn messages(
         &mut self,
-        owed: Vec<Subject>,
+        owed: Vec<Entity>,
         now: Time,
-        mut compose: impl FnMut(Subject) -> Option<Message>,
+        mut compose: impl FnMut(Entity) -> Option<Message>,
     ) -> Vec<Message> {
         if owed.is_empty() && self.sent.is_empty() {
             return Vec::new();
         }
         let mut sent = BTreeMap::new();
         let mut messages = Vec::new();
-        for subject in owed {
-            let backoff = match self.sent.get(&subject) {
+        for entity in owed {
+            let backoff = match self.sent.get(&entity) {
                 // The parent's word is on its way, most likely.
-                None if subject == Subject::Release => Backoff { again_at: now + ASK_AFTER, times: 0 },
+                None if entity == Entity::Release => Backoff { again_at: now + ASK_AFTER, times: 0 },
                 Some(before) if before.again_at > now => *before,
                 before => {
-                    messages.extend(compose(subject));
+                    messages.extend(compose(entity));
                     let times = before.map_or(0, |backoff| backoff.times);
-                    match subject.is_call() {
+                    match entity.is_call() {
                         true => Backoff { again_at: now + CALL_LOST_AFTER, times: times + 1 },
                         false => Backoff::again(now, times),
                     }
                 }
             };
-            sent.insert(subject, backoff);
+            sent.insert(entity, backoff);
         }
         self.sent = sent;
         messages
@@ -139,10 +139,10 @@ impl Outgoing {
         offered.chain(self.sent.values()).map(|backoff| backoff.again_at).min()
     }
 
-    /// A queue refused a task, or nobody could be reached with a message.
-    pub(super) fn refused(&mut self, now: Time) {
+    /// A queue rejected a task, or nobody could be reached with a message.
+    pub(super) fn rejected(&mut self, now: Time) {
         let messages =
-            self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, backoff)| backoff);
+            self.sent.iter_mut().filter(|(entity, _)| !entity.is_call()).map(|(_, backoff)| backoff);
         let offered = self.offered.values_mut().map(|offered| &mut offered.backoff);
         offered.chain(messages).for_each(|backoff| backoff.put_off(now));
     }
@@ -166,7 +166,7 @@ impl Outgoing {
     /// Everything is to be said anew, but for calls, which somebody is making.
     pub(super) fn forget(&mut self) {
         self.offered.clear();
-        self.sent.retain(|subject, _| subject.is_call());
+        self.sent.retain(|entity, _| entity.is_call());
     }
 
     /// None if nobody has been told anything.
@@ -203,7 +203,7 @@ impl Parked {
     }
 
     /// Says when the first of the tasks is to be offered again.
-    pub(super) fn refused(&mut self, now: Time) -> Option<Time> {
+    pub(super) fn rejected(&mut self, now: Time) -> Option<Time> {
         let backoff = self.offered.iter_mut().map(|offered| {
             offered.backoff.put_off(now);
             offered.backoff.again_at
@@ -225,7 +225,7 @@ impl Parked {
         let has_moved = |offer: &Offer| slots.contains(&slot(&offer.run.workflow.namespace_id, &offer.queue));
         let offered = self.offered.iter_mut().filter(|offered| has_moved(&offered.offer));
         let messages =
-            self.sent.iter_mut().filter(|(subject, _)| !subject.is_call()).map(|(_, backoff)| backoff);
+            self.sent.iter_mut().filter(|(entity, _)| !entity.is_call()).map(|(_, backoff)| backoff);
         let backoff = offered.map(|offered| &mut offered.backoff).chain(messages);
         backoff.map(|backoff| *backoff = Backoff { again_at: now, times: 0 }).count() > 0
     }

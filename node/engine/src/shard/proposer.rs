@@ -1,15 +1,15 @@
 //! The part of a shard that all its actors share while this node leads: the entry in the making, and answers on
 //! their way.
 //!
-//! Everything that is proposed goes through here, whatever it speaks of, and so has the same bounds. A subject
+//! Everything that is proposed goes through here, whatever it speaks of, and so has the same bounds. An entity
 //! stops to decide when it has filled an entry on its own; what still waits for it is decided when that is
 //! committed.
 //!
 //! An entry is also weighed by its output: a termination of a few bytes rewrites a state and all its index rows, and
 //! every replica holds the rows of one entry in memory together.
 //!
-//! Before a subject takes over what a request led to, its facts are proven: an entry has room for them, and
-//! the decoder of the replicas reads them. The leader is the last who can refuse. What is in the log, every
+//! Before an entity takes over what a request led to, its records are proven: an entry has room for them, and
+//! the decoder of the replicas reads them. The leader is the last who can reject. What is in the log, every
 //! member has to apply, now and at each start.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -26,40 +26,41 @@ use crate::{
         outputs::take_next,
         reject::Reject,
     },
-    deployment::fact::DeploymentFact,
-    runs::{fact::Fact, reply::Reply, standalone::fact::StandaloneFact},
-    schedule::{ScheduleKey, ask::Ask, fact::ScheduleFact},
-    subject::{
-        Subject,
+    deployment::record::DeploymentRecord,
+    entity::{
+        Entity,
         entry::{Entry, Part},
     },
+    schedule::{ScheduleKey, ask::Ask, record::ScheduleRecord},
+    standalone::record::StandaloneRecord,
+    workflow::{record::Record, reply::Reply},
 };
 
-/// Facts in one entry, roughly; a turn with more to decide proposes several entries.
-pub const ENTRY_FACTS_MAX: usize = 4096;
+/// Records in one entry, roughly; a turn with more to decide proposes several entries.
+pub const ENTRY_RECORDS_MAX: usize = 4096;
 /// The same in bytes. An entry ends with the request that crosses the bound, so that requests of a few
 /// megabytes each, however many wait, never add up to an entry that no log or network would take.
 pub const ENTRY_BYTES_FULL: usize = 4 << 20;
 /// Memory that the rows of one entry may take, by an estimate that errs on the high side. An entry ends with the
-/// subject that crosses it.
+/// entity that crosses it.
 pub(super) const ENTRY_OUTPUT_BYTES_FULL: usize = 16 << 20;
 /// What a single request may add to an entry. The most is a reset, which copies a history.
-pub const REQUEST_FACTS_BYTES_MAX: usize = 64 << 20;
-/// No entry is larger: a subject's last request can cross the bound, and so can an entry's last subject.
-pub const ENTRY_BYTES_MAX: usize = 2 * ENTRY_BYTES_FULL + REQUEST_FACTS_BYTES_MAX;
+pub const REQUEST_RECORDS_BYTES_MAX: usize = 64 << 20;
+/// No entry is larger: an entity's last request can cross the bound, and so can an entry's last entity.
+pub const ENTRY_BYTES_MAX: usize = 2 * ENTRY_BYTES_FULL + REQUEST_RECORDS_BYTES_MAX;
 
 /// How much has been decided.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Weight {
-    facts: usize,
+    records: usize,
     bytes: usize,
     output_bytes: usize,
 }
 
 impl Weight {
-    pub(super) fn add<F: Serialize>(&mut self, facts: &[F]) {
-        self.facts += facts.len();
-        self.bytes += facts.iter().map(codec::size).sum::<usize>();
+    pub(super) fn add<F: Serialize>(&mut self, records: &[F]) {
+        self.records += records.len();
+        self.bytes += records.iter().map(codec::size).sum::<usize>();
     }
 
     /// Adds memory that the apply will take for rows.
@@ -67,21 +68,21 @@ impl Weight {
         self.output_bytes += bytes;
     }
 
-    pub(super) fn facts(&self) -> usize {
-        self.facts
+    pub(super) fn records(&self) -> usize {
+        self.records
     }
 
     /// Whether whatever else there is belongs into another entry.
     pub(super) fn is_full(&self) -> bool {
-        self.is_full_of_facts() || self.output_bytes >= ENTRY_OUTPUT_BYTES_FULL
+        self.is_full_of_records() || self.output_bytes >= ENTRY_OUTPUT_BYTES_FULL
     }
 
-    pub(super) fn is_full_of_facts(&self) -> bool {
-        self.facts >= ENTRY_FACTS_MAX || self.bytes >= ENTRY_BYTES_FULL
+    pub(super) fn is_full_of_records(&self) -> bool {
+        self.records >= ENTRY_RECORDS_MAX || self.bytes >= ENTRY_BYTES_FULL
     }
 }
 
-/// A fact that may come from outside.
+/// A record that may come from outside.
 pub(super) trait Provable: Serialize + DeserializeOwned {
     /// Whether it is known to be readable without a try.
     fn is_readable(&self) -> bool {
@@ -89,32 +90,34 @@ pub(super) trait Provable: Serialize + DeserializeOwned {
     }
 }
 
-impl Provable for ScheduleFact {}
-impl Provable for DeploymentFact {}
-impl Provable for StandaloneFact {}
+impl Provable for ScheduleRecord {}
+impl Provable for DeploymentRecord {}
+impl Provable for StandaloneRecord {}
 
-impl Provable for Fact {
+impl Provable for Record {
     /// An event was encoded by us, so only its depth can make it unreadable. To look costs much less than to
     /// decode.
     fn is_readable(&self) -> bool {
         match self {
-            Fact::Event(event) | Fact::Flushed(event) => {
+            Record::Event(event) | Record::Flushed(event) => {
                 !is_deeper(&event.bytes, nesting::LEVELS_MAX, &nesting::Unknown)
             }
-            Fact::Record(_) => false,
+            Record::Internal(_) => false,
         }
     }
 }
 
 /// Proves that what a request led to can be in the log.
-pub(super) fn prove<F: Provable>(facts: &[F]) -> Result<(), Reject> {
-    let refused = |why: String| Reject::InvalidArgument(format!("what follows cannot be stored: {why}"));
-    let bytes: usize = facts.iter().map(codec::size).sum();
-    if bytes > REQUEST_FACTS_BYTES_MAX {
-        return Err(refused(format!("it takes {bytes} bytes, and {REQUEST_FACTS_BYTES_MAX} are the most")));
+pub(super) fn prove<F: Provable>(records: &[F]) -> Result<(), Reject> {
+    let rejected = |why: String| Reject::InvalidArgument(format!("what follows cannot be stored: {why}"));
+    let bytes: usize = records.iter().map(codec::size).sum();
+    if bytes > REQUEST_RECORDS_BYTES_MAX {
+        return Err(rejected(format!(
+            "it takes {bytes} bytes, and {REQUEST_RECORDS_BYTES_MAX} are the most"
+        )));
     }
-    let mut doubtful = facts.iter().filter(|fact| !fact.is_readable());
-    doubtful.try_for_each(codec::prove).map_err(|error| refused(error.to_string()))
+    let mut doubtful = records.iter().filter(|record| !record.is_readable());
+    doubtful.try_for_each(codec::prove).map_err(|error| rejected(error.to_string()))
 }
 
 #[derive(Debug, Default)]
@@ -124,8 +127,8 @@ pub(super) struct Proposer {
     seed: u64,
     decisions: u64,
     draft: Draft,
-    /// The subjects of each entry that is on its way.
-    proposals: BTreeMap<u64, Vec<Subject>>,
+    /// The entities of each entry that is on its way.
+    proposals: BTreeMap<u64, Vec<Entity>>,
     next_proposal: u64,
     /// Answers that wait until the log confirms that this node still leads.
     reads: BTreeMap<u64, Vec<Answer>>,
@@ -144,7 +147,7 @@ struct Draft {
     entry: Entry,
     /// Requests that wait for this entry.
     kinds: Vec<&'static str>,
-    subjects: Vec<Subject>,
+    entities: Vec<Entity>,
     weight: Weight,
 }
 
@@ -231,9 +234,9 @@ impl Proposer {
         self.draft.entry.acts.extend(acts);
     }
 
-    /// Adds what one subject has decided.
+    /// Adds what one entity has decided.
     pub(super) fn add(&mut self, part: Part, kinds: Vec<&'static str>, weight: Weight) {
-        self.draft.subjects.push(part.subject());
+        self.draft.entities.push(part.entity());
         self.draft.entry.parts.push(part);
         self.draft.kinds.extend(kinds);
         self.weigh(weight);
@@ -241,7 +244,7 @@ impl Proposer {
 
     /// Ends the entry if it is full with so much more.
     pub(super) fn weigh(&mut self, weight: Weight) {
-        self.draft.weight.facts += weight.facts;
+        self.draft.weight.records += weight.records;
         self.draft.weight.bytes += weight.bytes;
         self.draft.weight.output_bytes += weight.output_bytes;
         if self.draft.weight.is_full() {
@@ -251,10 +254,10 @@ impl Proposer {
 
     /// Proposes what was decided since the last entry.
     fn propose(&mut self) {
-        let Draft { entry, kinds, subjects, .. } = std::mem::take(&mut self.draft);
-        let Some(term) = self.term.filter(|_| !subjects.is_empty() || !entry.acts.is_empty()) else { return };
+        let Draft { entry, kinds, entities, .. } = std::mem::take(&mut self.draft);
+        let Some(term) = self.term.filter(|_| !entities.is_empty() || !entry.acts.is_empty()) else { return };
         self.next_proposal += 1;
-        self.proposals.insert(self.next_proposal, subjects);
+        self.proposals.insert(self.next_proposal, entities);
         self.say(Output::Propose { proposal: self.next_proposal, term, entry, kinds });
     }
 
@@ -271,8 +274,8 @@ impl Proposer {
         self.proposals.contains_key(&proposal)
     }
 
-    /// The subjects of a committed entry.
-    pub(super) fn committed(&mut self, proposal: u64) -> Vec<Subject> {
+    /// The entities of a committed entry.
+    pub(super) fn committed(&mut self, proposal: u64) -> Vec<Entity> {
         self.proposals.remove(&proposal).unwrap_or_default()
     }
 }

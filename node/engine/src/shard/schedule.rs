@@ -2,7 +2,7 @@
 //!
 //! It is in memory while something happens to it: requests wait, a start is on its way, a running
 //! workflow has to be watched because others wait behind it. Otherwise its row wakes it. What it asks of
-//! workflows leaves only after the fact that it will ask is committed, so that whoever leads next asks the
+//! workflows leaves only after the record that it will ask is committed, so that whoever leads next asks the
 //! same question; who is asked twice answers twice the same.
 
 use std::{
@@ -18,24 +18,24 @@ use super::{
 };
 use crate::{
     base::{codec, key::WorkflowKey, rows::Kind, stamp::Stamp, time::Time},
-    runs::reply::Reply,
+    entity::entry::Part,
     schedule::{
         self,
         ask::{Ask, Asked, is_passing},
         decide,
-        fact::{ScheduleChange, ScheduleFact},
+        record::{ScheduleChange, ScheduleRecord},
         request::ScheduleRequest,
         start,
         state::{ScheduleKey, ScheduleState},
         turn::{Compiled, ScheduleTurn},
     },
-    subject::entry::Part,
+    workflow::reply::Reply,
 };
 
 /// How long a watched workflow is waited for before it is asked again.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a description waits for the workflows that it speaks of.
-const DESCRIBE_PATIENCE: Duration = Duration::from_secs(1);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pauses between questions that were not answered.
 const ASK_PAUSE_MIN: Duration = Duration::from_millis(200);
 const ASK_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -86,7 +86,7 @@ struct Attempt {
     times: u32,
 }
 
-type Facts = Vec<ScheduleFact>;
+type Records = Vec<ScheduleRecord>;
 
 impl From<ScheduleRequest> for Inbound {
     fn from(request: ScheduleRequest) -> Inbound {
@@ -97,7 +97,7 @@ impl From<ScheduleRequest> for Inbound {
 impl Actor for Schedule {
     type Key = ScheduleKey;
     type Request = Inbound;
-    type Changes = Facts;
+    type Changes = Records;
 
     const WAKE_ROWS: Option<Kind> = Some(Kind::ScheduleWake);
 
@@ -119,7 +119,7 @@ impl Actor for Schedule {
         call: Option<Call>,
         request: Inbound,
         stamp: &Stamp<'_>,
-        batch: &mut Batch<Facts>,
+        batch: &mut Batch<Records>,
         _: &dyn World,
     ) {
         let exists = self.state.is_some();
@@ -137,7 +137,7 @@ impl Actor for Schedule {
                 if turn.state.is_open() && !turn.state.running.is_empty() =>
             {
                 turn.seen_running.clear();
-                self.describing.push((call, stamp.now + DESCRIBE_PATIENCE));
+                self.describing.push((call, stamp.now + DESCRIBE_TIMEOUT));
                 self.take(turn, batch);
             }
             (Inbound::Request(request), call) => match decide::decide(&mut turn, exists, &request) {
@@ -160,7 +160,7 @@ impl Actor for Schedule {
         }
     }
 
-    fn wake(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Facts>, _: &dyn World) {
+    fn wake(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Records>, _: &dyn World) {
         let mut turn = self.turn(stamp);
         if self.state.is_some() && turn.state.is_open() {
             turn.process_times();
@@ -174,16 +174,16 @@ impl Actor for Schedule {
         self.state.as_ref().is_some_and(|state| state.forgotten)
     }
 
-    fn seal(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Facts>) -> Option<Part> {
+    fn seal(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Records>) -> Option<Part> {
         self.answer_descriptions(stamp, batch);
-        let facts = std::mem::take(&mut batch.changes);
-        let state = self.state.as_mut().filter(|_| !facts.is_empty())?;
+        let records = std::mem::take(&mut batch.changes);
+        let state = self.state.as_mut().filter(|_| !records.is_empty())?;
         // The state, its row in lists, and a record in the event log.
         batch.weight.add_output(3 * codec::size(&**state));
         let version = state.version;
         Arc::make_mut(state).version += 1;
         let (key, prepared) = (self.key.clone(), Some(state.clone()));
-        Some(Part::Schedule(ScheduleChange { key, version, facts, prepared }))
+        Some(Part::Schedule(ScheduleChange { key, version, records, prepared }))
     }
 
     fn let_go(&mut self) -> Option<Time> {
@@ -253,28 +253,28 @@ impl Schedule {
     fn finish(
         &mut self,
         mut turn: ScheduleTurn<'_>,
-        batch: &mut Batch<Facts>,
+        batch: &mut Batch<Records>,
         answer: Option<Answer>,
     ) -> bool {
         turn.settle();
-        if let Err(reject) = prove(&turn.facts) {
+        if let Err(reject) = prove(&turn.records) {
             batch.steps += turn.steps.taken();
             batch.replies.extend(answer.map(|(call, _)| (call, Err(reject))));
             return false;
         }
-        let changes = !turn.facts.is_empty();
+        let changes = !turn.records.is_empty();
         self.take(turn, batch);
         batch.replies.extend(answer);
         changes
     }
 
-    fn take(&mut self, turn: ScheduleTurn<'_>, batch: &mut Batch<Facts>) {
+    fn take(&mut self, turn: ScheduleTurn<'_>, batch: &mut Batch<Records>) {
         batch.steps += turn.steps.taken();
         self.fruitless = turn.fruitless;
         self.seen_running = turn.seen_running;
-        if !turn.facts.is_empty() {
-            batch.weight.add(&turn.facts);
-            batch.changes.extend(turn.facts);
+        if !turn.records.is_empty() {
+            batch.weight.add(&turn.records);
+            batch.changes.extend(turn.records);
             self.compiled = Some(turn.compiled);
             self.state = Some(Arc::new(turn.state));
         }
@@ -283,11 +283,11 @@ impl Schedule {
     fn answered(&mut self, turn: &mut ScheduleTurn<'_>, question: Question, answer: &Asked) {
         let again = match (&question, answer) {
             (Question::Launch(number), answer) => decide::launch_answered(turn, *number, answer),
-            (Question::Stop { .. }, Asked::Refused(reject)) if is_passing(reject) => true,
+            (Question::Stop { .. }, Asked::Rejected(reject)) if is_passing(reject) => true,
             (Question::Stop { run_id, terminate }, _) => {
                 let stop = turn.state.running.iter().find(|running| running.run_id == *run_id);
                 if stop.and_then(|running| running.stop).is_some_and(|stop| stop.terminate == *terminate) {
-                    turn.fact(ScheduleFact::StopTold { run_id: run_id.clone() });
+                    turn.record(ScheduleRecord::StopTold { run_id: run_id.clone() });
                 }
                 false
             }
@@ -312,7 +312,7 @@ impl Schedule {
         }
     }
 
-    fn answer_descriptions(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Facts>) {
+    fn answer_descriptions(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Records>) {
         if self.describing.is_empty() {
             return;
         }

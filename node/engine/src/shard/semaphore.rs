@@ -3,7 +3,7 @@
 //! One that only waits for a `Release` may be dropped. That brings it back, or, if it is lost, the sweep of the rows.
 
 #[cfg(test)]
-mod stories;
+mod scenarios;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,20 +17,20 @@ use super::{
 };
 use crate::{
     base::{
-        planted::{self, Bug},
+        mutant::{self, Bug},
         rows::{Kind, end_of},
         stamp::Stamp,
         time::Time,
     },
-    runs::{
+    entity::entry::Part,
+    semaphore::{
+        SemaphoreChange, SemaphoreKey, SemaphoreRecord as Record, Slot, Ticket, Verb,
+        rows::{self, List},
+    },
+    workflow::{
         message::{self, Outcome},
         reply::Reply,
     },
-    semaphore::{
-        SemaphoreChange, SemaphoreFact as Fact, SemaphoreKey, Slot, Ticket, Verb,
-        rows::{self, List},
-    },
-    subject::entry::Part,
 };
 
 /// Tickets of the line that are read at once. At most twice as many are in memory.
@@ -98,33 +98,33 @@ impl Semaphore {
         self.line.extend(page.into_iter().filter_map(|(place, slot)| Some((place, slot?.ticket))));
     }
 
-    fn hear(&mut self, verb: Verb, ticket: Ticket, now: Time) -> Option<Fact> {
+    fn hear(&mut self, verb: Verb, ticket: Ticket, now: Time) -> Option<Record> {
         let place = rows::place(&ticket);
         let is_unread = self.unread.as_ref().is_some_and(|unread| place > *unread);
         match (verb, self.holders.get_mut(&place)) {
-            (Verb::Acquire, None) if is_unread => Some(Fact::Waits(ticket)),
+            (Verb::Acquire, None) if is_unread => Some(Record::Waits(ticket)),
             (Verb::Acquire, None) => {
                 let is_new = self.line.insert(place, ticket.clone()).is_none();
                 if self.line.len() > 2 * PAGE_TICKETS {
                     self.line.pop_last();
                     self.unread = self.line.keys().next_back().cloned();
                 }
-                is_new.then_some(Fact::Waits(ticket))
+                is_new.then_some(Record::Waits(ticket))
             }
             (Verb::Held, Some(holding)) if !holding.slot.is_confirmed => {
                 holding.slot.is_confirmed = true;
                 holding.confirmed_at = now;
                 self.unconfirmed -= 1;
-                Some(Fact::Holds(holding.slot.clone()))
+                Some(Record::Holds(holding.slot.clone()))
             }
             (Verb::Release, Some(_)) => {
                 let holding = self.holders.remove(&place)?;
                 self.unconfirmed -= usize::from(!holding.slot.is_confirmed);
                 self.grants.remove(&(holding.grant_at, place));
-                Some(Fact::Released(ticket))
+                Some(Record::Released(ticket))
             }
             (Verb::Release, None) => {
-                (self.line.remove(&place).is_some() || is_unread).then_some(Fact::StopsWaiting(ticket))
+                (self.line.remove(&place).is_some() || is_unread).then_some(Record::StopsWaiting(ticket))
             }
             _ => None,
         }
@@ -159,7 +159,7 @@ impl Semaphore {
 impl Actor for Semaphore {
     type Key = SemaphoreKey;
     type Request = (Verb, Ticket);
-    type Changes = Vec<Fact>;
+    type Changes = Vec<Record>;
 
     const WAKE_ROWS: Option<Kind> = Some(Kind::SemaphoreWake);
     const SWEEP_PAUSE: Option<Duration> = Some(GRANT_INTERVAL_MAX);
@@ -179,7 +179,7 @@ impl Actor for Semaphore {
             retry_at: None,
         };
         for (place, slot) in semaphore.read(List::Holding, &[], usize::MAX, world) {
-            if let Some(slot) = slot.filter(|_| !planted::is(Bug::SlotsForgotten)) {
+            if let Some(slot) = slot.filter(|_| !mutant::is(Bug::SlotsForgotten)) {
                 semaphore.hold(place, slot);
             }
         }
@@ -192,45 +192,45 @@ impl Actor for Semaphore {
         call: Option<Call>,
         (verb, ticket): (Verb, Ticket),
         stamp: &Stamp<'_>,
-        batch: &mut Batch<Vec<Fact>>,
+        batch: &mut Batch<Vec<Record>>,
         world: &dyn World,
     ) {
         self.wake(stamp, batch, world);
         if verb == Verb::Held {
             self.put_off_grants(stamp.now);
         }
-        let fact = self.hear(verb, ticket, stamp.now);
-        batch.weight.add(fact.as_slice());
-        batch.changes.extend(fact);
+        let record = self.hear(verb, ticket, stamp.now);
+        batch.weight.add(record.as_slice());
+        batch.changes.extend(record);
         batch.replies.extend(call.map(|call| (call, Ok(Reply::Message(Outcome::Done)))));
     }
 
-    fn wake(&mut self, _: &Stamp<'_>, batch: &mut Batch<Vec<Fact>>, world: &dyn World) {
+    fn wake(&mut self, _: &Stamp<'_>, batch: &mut Batch<Vec<Record>>, world: &dyn World) {
         if batch.changes.is_empty() {
             self.read_on(world);
         }
     }
 
     /// The free slots go to the head of the line, when all who came in this turn stand in it.
-    fn seal(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Vec<Fact>>) -> Option<Part> {
-        let mut facts = std::mem::take(&mut batch.changes);
-        let weighed = facts.len();
+    fn seal(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Vec<Record>>) -> Option<Part> {
+        let mut records = std::mem::take(&mut batch.changes);
+        let weighed = records.len();
         while let Some(first) = self.line.first_entry()
             && self.holders.len() < first.get().limit(stamp.limits)
         {
             let (place, ticket) = first.remove_entry();
             let slot = Slot { ticket: ticket.clone(), is_confirmed: false };
-            facts.extend([Fact::StopsWaiting(ticket), Fact::Holds(slot.clone())]);
+            records.extend([Record::StopsWaiting(ticket), Record::Holds(slot.clone())]);
             self.hold(place, slot);
         }
         let lacks_limit = self.line.values().next().is_some_and(|first| first.limit(stamp.limits) == 0);
         self.retry_at = lacks_limit.then(|| stamp.now + GRANT_INTERVAL_MIN);
         if self.has_wake_row != self.is_busy() {
             self.has_wake_row = self.is_busy();
-            facts.push(Fact::Busy(self.has_wake_row));
+            records.push(Record::Busy(self.has_wake_row));
         }
-        batch.weight.add(&facts[weighed..]);
-        (!facts.is_empty()).then(|| Part::Semaphore(SemaphoreChange { key: self.key.clone(), facts }))
+        batch.weight.add(&records[weighed..]);
+        (!records.is_empty()).then(|| Part::Semaphore(SemaphoreChange { key: self.key.clone(), records }))
     }
 
     fn is_asking(&self) -> bool {

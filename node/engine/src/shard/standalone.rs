@@ -8,31 +8,30 @@ use super::{
     outgoing::Outgoing,
     proposer::{Proposer, prove},
     semaphore::Tickets,
-    workflow::SOFT_FACTS_DELAY,
+    workflow::SOFT_RECORDS_DELAY,
 };
 use crate::{
     base::{
         codec,
-        planted::{self, Bug},
+        mutant::{self, Bug},
         reject::Reject,
         rows,
         stamp::Stamp,
         time::Time,
     },
     deployment::Placement,
-    runs::{
+    entity::entry::Part,
+    semaphore::{Stage, Ticket, Verb},
+    standalone::{
+        self, Kind, StandaloneKey, activity, callback, control, operation,
+        record::{StandaloneChange, StandaloneRecord},
+        request::{StandaloneRequest, Until},
+        turn::Turn,
+    },
+    workflow::{
         message::{self, Outcome},
         reply::Reply,
-        standalone::{
-            self, Kind, StandaloneKey, activity, callback, control,
-            fact::{StandaloneChange, StandaloneFact},
-            operation,
-            request::{StandaloneRequest, Until},
-            turn::Turn,
-        },
     },
-    semaphore::{Stage, Ticket, Verb},
-    subject::entry::Part,
 };
 
 #[derive(Debug)]
@@ -49,8 +48,8 @@ pub(super) struct Standalone {
 struct Run {
     /// With everything decided so far, committed or on its way.
     state: Arc<standalone::Standalone>,
-    /// Facts already in `state` that wait for a change to travel with.
-    soft: Vec<StandaloneFact>,
+    /// Records already in `state` that wait for a change to travel with.
+    soft: Vec<StandaloneRecord>,
     soft_since: Option<Time>,
     outgoing: Outgoing,
 }
@@ -72,7 +71,7 @@ impl Run {
     }
 
     fn soft_until(&self) -> Option<Time> {
-        self.soft_since.map(|since| since + SOFT_FACTS_DELAY)
+        self.soft_since.map(|since| since + SOFT_RECORDS_DELAY)
     }
 }
 
@@ -103,9 +102,9 @@ impl Actor for Standalone {
         batch: &mut Batch<Changes>,
         world: &dyn World,
     ) {
-        let had = batch.weight.facts();
+        let had = batch.weight.records();
         let outcome = self.decide_one(stamp, call.unwrap_or_default(), &request, world, batch).transpose();
-        if batch.weight.facts() > had {
+        if batch.weight.records() > had {
             batch.kinds.push(request.kind());
         }
         let (Some(call), Some(outcome)) = (call, outcome) else { return };
@@ -120,7 +119,7 @@ impl Actor for Standalone {
             let is_soft_due = run.soft_until().is_some_and(|until| until <= stamp.now);
             let mut turn = Turn::new(stamp, (*run.state).clone());
             control::wake(&mut turn);
-            if is_soft_due || !turn.facts.is_empty() {
+            if is_soft_due || !turn.records.is_empty() {
                 self.keep(turn, batch);
             }
         }
@@ -191,8 +190,8 @@ impl Actor for Standalone {
                 Kind::Operation => operation::owed(&run.state, now),
             };
             let mut owed = callback::due(&run.state, now);
-            owed.extend(call.as_ref().map(|message| message.subject));
-            let compose = |subject| callback::compose(&run.state, subject).or_else(|| call.take());
+            owed.extend(call.as_ref().map(|message| message.entity));
+            let compose = |entity| callback::compose(&run.state, entity).or_else(|| call.take());
             for message in run.outgoing.messages(owed, now, compose) {
                 proposer.say(Output::Send(Box::new(message)));
             }
@@ -261,7 +260,7 @@ impl Standalone {
         };
         if let Some(started) = started {
             if let Some(turn) = started.turn {
-                prove(&turn.facts)?;
+                prove(&turn.records)?;
                 self.keep(turn, batch);
             }
             return Ok(Some(started.reply));
@@ -285,15 +284,15 @@ impl Standalone {
         }
         let mut turn = Turn::new(stamp, (*run.state).clone());
         let reply = decide(&mut turn, request)?;
-        prove(&turn.facts)?;
+        prove(&turn.records)?;
         // That an attempt was handed out may be lost with the leader, unless there must not be another.
         let is_soft = matches!(request, StandaloneRequest::TakeActivity(_))
             && turn.state.activity().is_some_and(|body| {
-                !activity::must_be_durable_before_dispatch(&body.activity) || planted::is(Bug::OnceNotDurable)
+                !activity::must_be_durable_before_dispatch(&body.activity) || mutant::is(Bug::OnceNotDurable)
             });
         if is_soft {
             self.keep_soft(turn);
-        } else if !turn.facts.is_empty() {
+        } else if !turn.records.is_empty() {
             self.keep(turn, batch);
         }
         Ok(Some(reply))
@@ -313,16 +312,16 @@ impl Standalone {
 
     fn keep_soft(&mut self, turn: Turn<'_>) {
         let Some(run) = self.runs.get_mut(&turn.state.run.run.run_id) else { return };
-        if !turn.facts.is_empty() {
+        if !turn.records.is_empty() {
             run.soft_since.get_or_insert(turn.stamp.now);
-            run.soft.extend(turn.facts);
+            run.soft.extend(turn.records);
             run.state = Arc::new(turn.state);
         }
     }
 
-    /// Takes over what a turn decided, behind the facts that waited for it.
+    /// Takes over what a turn decided, behind the records that waited for it.
     fn keep(&mut self, turn: Turn<'_>, batch: &mut Batch<Changes>) {
-        let Turn { state, facts, .. } = turn;
+        let Turn { state, records, .. } = turn;
         let run_id = state.run.run.run_id.clone();
         if !self.runs.contains_key(&run_id) {
             self.current = Some(run_id.clone());
@@ -333,18 +332,18 @@ impl Standalone {
             .or_insert_with(|| Run::new(Arc::new(standalone::Standalone::fresh(state.run.clone()))));
         let position = batch.changes.iter().position(|change| change.run == state.run);
         let position = position.unwrap_or_else(|| {
-            // The state and its row in lists. Later growth is weighed as facts.
+            // The state and its row in lists. Later growth is weighed as records.
             batch.weigh_run(&state.run.run.run_id, 2 * codec::size(&state));
             let (run, version) = (state.run.clone(), state.version);
-            batch.changes.push(StandaloneChange { run, version, facts: Vec::new(), prepared: None });
+            batch.changes.push(StandaloneChange { run, version, records: Vec::new(), prepared: None });
             batch.changes.len() - 1
         });
         let change = &mut batch.changes[position];
-        let added = change.facts.len();
-        change.facts.append(&mut run.soft);
+        let added = change.records.len();
+        change.records.append(&mut run.soft);
         run.soft_since = None;
-        change.facts.extend(facts);
-        batch.weight.add(&change.facts[added..]);
+        change.records.extend(records);
+        batch.weight.add(&change.records[added..]);
         run.state = Arc::new(state);
     }
 }

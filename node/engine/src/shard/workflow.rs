@@ -26,20 +26,20 @@ use crate::{
         stamp::Stamp,
         time::Time,
     },
-    runs::{
+    entity::entry::Part,
+    semaphore::Ticket,
+    workflow::{
         decide::time_skipping,
         execution::Execution,
-        fact::Fact,
         message,
+        pending::{self, PendingRow, PendingRowTask, PendingTask},
+        record::Record,
         reply::{Reply, StateReply},
         request::{Request, Until},
         set_back,
-        todo::{self, OwedRow, OwedTask, Todo},
         versioning::Versioning,
-        volatile::{QUERY_PATIENCE, QueryState, Volatile},
+        volatile::{QUERY_TIMEOUT, QueryState, Volatile},
     },
-    semaphore::Ticket,
-    subject::entry::Part,
 };
 
 /// Workflows kept in memory after they have nothing more to do: they may be asked for again soon.
@@ -52,8 +52,8 @@ pub const OWING_PAGE_RUNS: usize = 64;
 const TOLD_AT_ONCE_MAX: usize = 64;
 /// A look at a slot counts for at least so many runs.
 const SLOT_LOOK_COST: usize = 8;
-/// Facts that nobody waits for are written with the next change, or after this time.
-pub(super) const SOFT_FACTS_DELAY: Duration = Duration::from_millis(100);
+/// Records that nobody waits for are written with the next change, or after this time.
+pub(super) const SOFT_RECORDS_DELAY: Duration = Duration::from_millis(100);
 /// How long before its time is up a query is told that there is nobody to answer it.
 const LAST_CALL_BEFORE: Duration = Duration::from_secs(1);
 
@@ -73,8 +73,8 @@ pub(super) struct Run {
     /// The state with everything decided so far, committed or on its way.
     execution: Shared<Execution>,
     volatile: Volatile,
-    /// Facts already in `execution` that wait for a change to travel with.
-    soft: Vec<Fact>,
+    /// Records already in `execution` that wait for a change to travel with.
+    soft: Vec<Record>,
     soft_since: Option<Time>,
     outgoing: Outgoing,
     /// On which version of its workers the run was when queues were told of its tasks.
@@ -103,9 +103,9 @@ impl Run {
         })
     }
 
-    /// When facts that waited for a change have waited long enough.
+    /// When records that waited for a change have waited long enough.
     fn soft_until(&self) -> Option<Time> {
-        self.soft_since.map(|since| since + SOFT_FACTS_DELAY)
+        self.soft_since.map(|since| since + SOFT_RECORDS_DELAY)
     }
 
     /// The offers that are to be made now.
@@ -127,7 +127,7 @@ impl Run {
                 scheduled_time,
                 priority,
                 fairness,
-                placement: todo::placement(execution, queue),
+                placement: pending::placement(execution, queue),
                 deadline,
             }));
         }
@@ -245,10 +245,10 @@ impl Actor for Workflow {
             let keep = self.current.as_ref() == Some(id)
                 || !run.volatile.queries.is_empty()
                 || !run.soft.is_empty()
-                || !todo::messages(&run.execution).is_empty()
+                || !pending::messages(&run.execution).is_empty()
                 || self.watchers.iter().any(|watcher| watcher.run_id == *id);
             if !keep {
-                due.extend(todo::wake_at(&run.execution));
+                due.extend(pending::wake_at(&run.execution));
             }
             keep
         });
@@ -276,8 +276,8 @@ impl Actor for Workflow {
         self.tickets.release_all_but(tickets(&self.runs), proposer);
         for (id, run) in &mut self.runs {
             run.offers(key.run(id), now).into_iter().for_each(|offer| proposer.say(Output::Offer(offer)));
-            let owed = todo::due_messages(&run.execution, now);
-            let compose = |subject| message::compose(&run.execution, subject);
+            let owed = pending::due_messages(&run.execution, now);
+            let compose = |entity| message::compose(&run.execution, entity);
             for message in run.outgoing.messages(owed, now, compose) {
                 proposer.say(Output::Send(Box::new(message)));
             }
@@ -290,7 +290,7 @@ impl Actor for Workflow {
 
     fn wake_at(&self, now: Time) -> Option<Time> {
         let runs = self.runs.values().flat_map(|run| {
-            let due = todo::wake_at_of_leader(&run.execution, &run.volatile, now);
+            let due = pending::wake_at_of_leader(&run.execution, &run.volatile, now);
             [due, run.soft_until()].into_iter().flatten()
         });
         runs.chain(self.watchers.iter().map(|watcher| watcher.deadline)).min()
@@ -311,12 +311,12 @@ impl Actor for Workflow {
                     && run.volatile.updates.iter().all(|update| update.noted && !update.sent)
                     && !run.outgoing.has_sent()
                     && !run.volatile.moved_to_normal
-                    && !todo::lacks_task_for_updates(&run.execution, &run.volatile)
+                    && !pending::lacks_task_for_updates(&run.execution, &run.volatile)
             })
     }
 
     fn row_wakes(&self) -> Vec<(&str, Time)> {
-        let wakes = self.runs.iter().filter_map(|(id, run)| Some((&**id, todo::wake_at(&run.execution)?)));
+        let wakes = self.runs.iter().filter_map(|(id, run)| Some((&**id, pending::wake_at(&run.execution)?)));
         wakes.collect()
     }
 
@@ -353,7 +353,7 @@ impl Actors<Workflow> {
             for (row, owed) in &page {
                 let Some(run) = rows::parse_run_row(row) else { continue };
                 takeover.last = Some(run.clone());
-                let owed = OwedRow::decode(owed).unwrap_or_default();
+                let owed = PendingRow::decode(owed).unwrap_or_default();
                 if let Some(task) = owed.only_workflow_task() {
                     let told = takeover.told.entry(task.queue.clone()).or_default();
                     *told += 1;
@@ -383,7 +383,7 @@ impl Actors<Workflow> {
         world: &dyn World,
         proposer: &mut Proposer,
     ) {
-        let owed = world.row(&rows::run_row(Kind::Owed, run)).and_then(|row| OwedRow::decode(&row).ok());
+        let owed = world.row(&rows::run_row(Kind::Owed, run)).and_then(|row| PendingRow::decode(&row).ok());
         if !self.offer_from_row(now, run, owed.unwrap_or_default(), proposer) {
             self.release(now, &run.workflow, &run.run_id, world, proposer);
         }
@@ -391,7 +391,7 @@ impl Actors<Workflow> {
 
     /// Offers the tasks of a run without reading its state. False if that is needed, or the leader knows more than
     /// the row.
-    fn offer_from_row(&mut self, now: Time, run: &RunKey, owed: OwedRow, proposer: &mut Proposer) -> bool {
+    fn offer_from_row(&mut self, now: Time, run: &RunKey, owed: PendingRow, proposer: &mut Proposer) -> bool {
         if !owed.suffices(now) || self.knows(&run.workflow) {
             return false;
         }
@@ -460,8 +460,8 @@ impl Takeover {
     }
 }
 
-fn offer_of(run: &RunKey, owed: OwedTask) -> Offer {
-    let OwedTask { queue, scheduled_event_id, attempt, fairness, placement, .. } = owed;
+fn offer_of(run: &RunKey, owed: PendingRowTask) -> Offer {
+    let PendingRowTask { queue, scheduled_event_id, attempt, fairness, placement, .. } = owed;
     let task = match owed.activity_stamp {
         Some(stamp) => OfferedTask::Activity { scheduled_event_id, attempt, stamp },
         None => OfferedTask::Workflow { scheduled_event_id, attempt, sticky: false, stamp: 0 },
@@ -485,16 +485,23 @@ struct Owed<'a> {
 }
 
 fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<Owed<'a>> {
-    let mut owed: Vec<Owed<'_>> = todo::tasks(execution, volatile, now)
+    let mut owed: Vec<Owed<'_>> = pending::tasks(execution, volatile, now)
         .into_iter()
         .filter_map(|todo| match todo {
-            Todo::WorkflowTask { queue, sticky, scheduled_event_id, attempt, stamp, scheduled_time } => {
+            PendingTask::WorkflowTask {
+                queue,
+                sticky,
+                scheduled_event_id,
+                attempt,
+                stamp,
+                scheduled_time,
+            } => {
                 let priority = execution.start.priority.as_ref();
                 let (priority, fairness) = (priority.map_or(0, |p| p.priority_key), Fairness::of(priority));
                 let task = OfferedTask::Workflow { scheduled_event_id, attempt, sticky, stamp };
                 Some(Owed { task, queue, scheduled_time, priority, fairness, deadline: None })
             }
-            Todo::ActivityTask {
+            PendingTask::ActivityTask {
                 queue,
                 scheduled_event_id,
                 attempt,
@@ -506,7 +513,7 @@ fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<
                 let task = OfferedTask::Activity { scheduled_event_id, attempt, stamp };
                 Some(Owed { task, queue, scheduled_time, priority, fairness, deadline: None })
             }
-            Todo::Wake(_) => None,
+            PendingTask::Wake(_) => None,
         })
         .collect();
     let task_waits = owed.first().is_some_and(|owed| matches!(owed.task, OfferedTask::Workflow { .. }));
@@ -516,7 +523,7 @@ fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<
         let (sticky, deadline) = match query.state {
             QueryState::Direct { sticky } => (sticky, (!sticky).then_some(last_call)),
             // No worker gets it this way, but the queue says if there is none.
-            QueryState::Buffered if task_waits && scheduled_time + QUERY_PATIENCE <= now => (false, None),
+            QueryState::Buffered if task_waits && scheduled_time + QUERY_TIMEOUT <= now => (false, None),
             QueryState::Buffered | QueryState::Attached => continue,
         };
         let queue = match (&execution.tasks.sticky, sticky) {

@@ -10,13 +10,9 @@ use crate::{
         rows::{self, Row},
     },
     deployment::{self, DeploymentKey, DeploymentState},
-    runs::{
-        execution::Execution,
-        fact::Event,
-        run_rows,
-        standalone::{self, Standalone, StandaloneKey, StandaloneRun},
-    },
     schedule::{self, ScheduleKey, state::ScheduleState},
+    standalone::{self, Standalone, StandaloneKey, StandaloneRun},
+    workflow::{execution::Execution, record::Event, run_rows},
 };
 
 /// A long history is not held in memory twice.

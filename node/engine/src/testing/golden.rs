@@ -32,7 +32,7 @@ struct Golden {
 pub fn golden_file(path: &str, written: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
     if !Path::new(path).exists() {
         assert!(is_updated(), "{path} is missing: UPDATE_EXPECT=1 writes it");
-        fs::create_dir_all(Path::new(path).parent().expect("it is in a folder")).expect("a folder");
+        fs::create_dir_all(Path::new(path).parent().expect("it is in a directory")).expect("a directory");
         fs::write(path, written()).expect("the file is written");
     }
     fs::read(path).expect("the file is read")
@@ -85,7 +85,7 @@ pub fn check_golden_keys(path: &str, keys: impl IntoIterator<Item = Vec<u8>>) {
 const CHANGED: &str = "this is not written, or not read, as it was. Data that a release has stored must stay readable: \
     give the new form a new version and a golden file of its own, and go on reading the old one (ARCHITECTURE.md, \
     \"Storage\"). Before the first release: delete the file, run with UPDATE_EXPECT=1, and raise `FORM` in \
-    `consensus/folder.rs`. What only gets another name keeps the old one for serde (`#[serde(rename)]`).";
+    `consensus/directory.rs`. What only gets another name keeps the old one for serde (`#[serde(rename)]`).";
 
 /// As many samples as show every variant, and what they are made of.
 fn samples<T>(known: Shapes, make: impl Fn(&mut Sampler) -> T) -> (Vec<T>, Shapes) {

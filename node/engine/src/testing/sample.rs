@@ -59,7 +59,7 @@ impl Sampler {
     /// The next sample of a type.
     ///
     /// # Panics
-    /// If its own code refuses what was made up.
+    /// If its own code rejects what was made up.
     pub fn make<T: for<'de> Deserialize<'de>>(&mut self) -> T {
         T::deserialize(self)
             .unwrap_or_else(|error| panic!("a sample of {}: {error}", std::any::type_name::<T>()))

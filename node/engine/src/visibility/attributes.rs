@@ -105,7 +105,7 @@ impl ValueType {
     }
 }
 
-/// As the `type` in a payload's metadata and in the texts of the real server.
+/// As the `type` in a payload's metadata and in the texts of Temporal.
 impl fmt::Display for ValueType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())

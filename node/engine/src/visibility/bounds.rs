@@ -8,9 +8,9 @@ use expect_test::{Expect, expect};
 use super::{row::Bytes, *};
 use crate::{
     base::key::{SLOTS, SLOTS_PER_BLOCK, slot},
-    runs::list::row_of_state,
     testing::MemoryTables,
     visibility::ValueType,
+    workflow::list::row_of_state,
 };
 
 const NAMESPACE: &str = "n";
@@ -186,7 +186,7 @@ fn a_run_has_few_short_index_rows_and_is_found_by_every_keyword() {
 
 /// A run starts each hour, and closes at once but for one, which closes last.
 #[test]
-fn a_sorted_page_reads_few_rows_or_is_refused() {
+fn a_sorted_page_reads_few_rows_or_is_rejected() {
     const HOUR: i64 = 3_600_000_000_000;
     let mut tables = MemoryTables::default();
     for number in 0..500 {

@@ -1,4 +1,4 @@
-//! RFC 3339, read as the real server reads it.
+//! RFC 3339, read as Temporal reads it.
 
 use jiff::civil::Date;
 

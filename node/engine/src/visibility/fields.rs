@@ -174,7 +174,7 @@ fn system_value(name: &str, row: &Row) -> Option<Value> {
         "StartTime" => Some(Value::Int(row.start_time)),
         "ExecutionTime" => Some(Value::Int(row.execution_time)),
         "CloseTime" => row.close_time.map(Value::Int),
-        // Compared by number, as the real server does, so that `>` has a meaning.
+        // Compared by number, as Temporal does, so that `>` has a meaning.
         "ExecutionStatus" => Some(Value::Int(i64::from(row.status))),
         "ExecutionDuration" => row.execution_duration().map(Value::Int),
         "HistoryLength" => closed(|closed| closed.history_length),

@@ -36,7 +36,7 @@ pub struct Filter {
     pub(super) limit: Option<u64>,
 }
 
-/// Why a query is read. Clauses that its reader would not heed are refused.
+/// Why a query is read. Clauses that its reader would not heed are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
     /// To act on all rows that match.
@@ -129,7 +129,7 @@ impl Filter {
         Filter::parse_for(Purpose::Match, subject, query, custom, None)
     }
 
-    /// The same for any purpose. Relative times count from `now`, and are refused without it.
+    /// The same for any purpose. Relative times count from `now`, and are rejected without it.
     pub fn parse_for(
         purpose: Purpose,
         subject: Subject,
@@ -389,7 +389,7 @@ impl Reader<'_> {
             }
         };
         let field = self.field(expr)?;
-        // The real server takes these for any purpose.
+        // Temporal takes these for any purpose.
         let is_usual =
             field.is_system("ExecutionStatus") || field.is_status_name() || field.is_namespace_division();
         if is_usual || self.purpose == Purpose::Count && field.value_type == ValueType::Keyword {
@@ -434,7 +434,7 @@ impl Reader<'_> {
             Subject::Activities => Field::resolve_of_activity,
             Subject::Operations => Field::resolve_of_operation,
         };
-        // The real server reads this word in lower case only.
+        // Temporal reads this word in lower case only.
         let folded = if name.eq_ignore_ascii_case("status") { "status" } else { name.as_str() };
         let field = resolve(name, self.custom).or_else(|| resolve(folded, self.custom));
         let field = field.ok_or_else(|| FilterError(format!("invalid search attribute: {folded}")))?;
@@ -619,7 +619,7 @@ fn go_type(value: &Value) -> &'static str {
     }
 }
 
-/// As the real server prints values.
+/// As Temporal prints values.
 fn in_go(value: &Value) -> String {
     const EXPONENT_FROM: f64 = 1e21;
     const EXPONENT_BELOW: f64 = 1e-4;

@@ -29,7 +29,7 @@ use crate::{
     base::{
         codec::{self, CodecError},
         key::block,
-        planted::{self, Bug},
+        mutant::{self, Bug},
         rows::{Kind, Rows, kind_start, push_text, take_text},
     },
     visibility::predefined_attributes,
@@ -217,7 +217,7 @@ pub(crate) fn replace(
 ) -> Result<(), CodecError> {
     let keys = |row: Option<&Row>| row.map(|row| self::keys(slot, row)).unwrap_or_default();
     let (had, has) = (keys(old), keys(new));
-    if !planted::is(Bug::IndexRowLeft) {
+    if !mutant::is(Bug::IndexRowLeft) {
         for key in had.difference(&has) {
             rows.delete(key.clone());
         }

@@ -1,6 +1,6 @@
 //! The words of a query.
 //!
-//! The real server reads a query as the end of an SQL statement. Its messages give positions in that
+//! Temporal reads a query as the end of an SQL statement. Its messages give positions in that
 //! statement, and so do ours: a position counts the bytes up to the word's end and one more.
 
 use super::filter::FilterError;

@@ -149,7 +149,7 @@ impl PageToken {
 
     /// The token behind a page of that size; none if the list ends with it.
     pub fn next(&self, filter: &Filter, size: usize, page: &Part) -> Option<PageToken> {
-        // A full page may be the last; the real server does not look either.
+        // A full page may be the last; Temporal does not look either.
         let full = page.rows.last().filter(|_| page.rows.len() >= size).map(|found| &found.sort_key);
         let after = full.or(page.read_to.as_ref())?.clone();
         let next =
@@ -191,7 +191,7 @@ pub fn merge(parts: Vec<Part>, size: usize) -> Part {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     pub total: i64,
-    /// By the number of a workflow's status, zero for other groups, and then by name: the real server's order.
+    /// By the number of a workflow's status, zero for other groups, and then by name: Temporal's order.
     pub groups: BTreeMap<(i32, String), i64>,
     name_bytes: usize,
 }

@@ -21,7 +21,7 @@ const STATUS: &str = "ExecutionStatus";
 const VALUES_MAX: usize = 64;
 
 /// By how much the clocks of two leaders may differ.
-pub(super) const CLOCKS_APART_MAX_NANOS: i64 = 60 * 60 * 1_000_000_000;
+pub(super) const CLOCK_SKEW_MAX_NANOS: i64 = 60 * 60 * 1_000_000_000;
 
 /// Where the matching runs are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,7 +231,7 @@ fn within(demands: &[&Condition]) -> Vec<SortKeys> {
     }
     if closed {
         // Nothing closes before it starts, by a clock that is right.
-        let from = close.from.max(start.from.saturating_sub(CLOCKS_APART_MAX_NANOS));
+        let from = close.from.max(start.from.saturating_sub(CLOCK_SKEW_MAX_NANOS));
         within.push(SortKeys { from: after_close(close.to), to: after_close(from.saturating_sub(1)) });
     }
     within.retain(|keys| keys.from < keys.to);

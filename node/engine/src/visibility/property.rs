@@ -24,9 +24,9 @@ use crate::{
         stamp::Stamp,
         time::Time,
     },
-    runs::{execution::Execution, list::row_of_state},
     testing::MemoryTables,
     visibility::ValueType,
+    workflow::{execution::Execution, list::row_of_state},
 };
 
 const SEEDS: u64 = 400;
@@ -36,7 +36,7 @@ struct Dice<'a>(Stamp<'a>);
 
 impl Dice<'_> {
     fn below(&self, bound: usize) -> usize {
-        (self.0.chance() % bound as u64) as usize
+        (self.0.rng() % bound as u64) as usize
     }
 
     fn pick<'t, T>(&self, choices: &'t [T]) -> &'t T {
@@ -554,7 +554,7 @@ fn groups_put_together_are_the_groups_of_all_rows() {
 }
 
 #[test]
-fn tokens_that_are_not_ours_are_refused() {
+fn tokens_that_are_not_ours_are_rejected() {
     assert_eq!(PageToken::decode(b""), Ok(None));
     assert!(PageToken::decode(b"zz").is_err());
     let mut bytes = PageToken::first(Time(1)).encode();

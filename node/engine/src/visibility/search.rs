@@ -4,7 +4,7 @@
 //! that was. The tables may change meanwhile: a run that closes moves to a later place, and may come twice.
 //!
 //! No index has the order of an `ORDER BY`. For each page a shard reads all rows that may match and keeps the
-//! first; it refuses if they are more than it reads at once.
+//! first; it rejects if they are more than it reads at once.
 
 use std::{
     cmp::Reverse,
@@ -16,7 +16,7 @@ use super::{
     index::{Tally, Term, listed_start, tally_start, tally_type},
     order,
     page::{Counts, Found, GROUPS_BYTES_MAX, GROUPS_MAX, Part, SortKeys},
-    plan::{self, CLOCKS_APART_MAX_NANOS, Path, Plan},
+    plan::{self, CLOCK_SKEW_MAX_NANOS, Path, Plan},
     row::Row,
 };
 use crate::base::{
@@ -130,7 +130,7 @@ impl Search<'_> {
             first.add(row, found.row);
             // All rows from here on closed, and so started, before one for which there is no room.
             if let (true, Some(close), Some((_, start))) = (by_start, row.close_time, &first.left_out) {
-                is_settled = close.saturating_add(CLOCKS_APART_MAX_NANOS) < *start;
+                is_settled = close.saturating_add(CLOCK_SKEW_MAX_NANOS) < *start;
             }
             !is_settled
         })?;

@@ -1,6 +1,6 @@
 //! The grammar of queries: words become a tree, with no idea yet of what the names mean.
 //!
-//! It takes in more than a filter may contain, such as functions and arithmetic, because the real server
+//! It takes in more than a filter may contain, such as functions and arithmetic, because Temporal
 //! does, and then says what exactly it does not support.
 
 use super::{
@@ -9,7 +9,7 @@ use super::{
     lexer::{Located, Token, is_reserved, tokens},
 };
 
-/// What the real server puts before a query.
+/// What Temporal puts before a query.
 const STATEMENT: &str = "select * from table1 ";
 const BATCH_STATEMENT: &str = "select * from dummy ";
 const WHERE: &str = "where ";
@@ -60,7 +60,7 @@ pub(crate) enum Expr {
 }
 
 impl Expr {
-    /// What messages call it: users know the real server's words.
+    /// What messages call it: users know Temporal's words.
     pub(super) fn type_name(&self) -> &'static str {
         match self {
             Expr::Or(..) => "*sqlparser.OrExpr",
@@ -116,7 +116,7 @@ pub(crate) fn parse_condition(query: &str) -> Result<Statement, FilterError> {
     }
 }
 
-/// Whether the condition of a batch can be read at all. The real server puts other words before it than
+/// Whether the condition of a batch can be read at all. Temporal puts other words before it than
 /// before that of a list, and leaves it its blanks.
 pub fn check_batch(query: &str) -> Result<(), FilterError> {
     if query.len() > QUERY_BYTES_MAX {

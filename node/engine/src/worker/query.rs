@@ -1,6 +1,6 @@
 //! The filter of lists of workers: the grammar of other lists, on what a heartbeat says.
 //!
-//! The real server reads the whole query first, and refuses one that is no SQL. What makes no sense for a
+//! Temporal reads the whole query first, and rejects one that is no SQL. What makes no sense for a
 //! worker, such as an unknown name or an operator that a field does not have, it notices only while it
 //! looks at one, and then that worker is not found. So do we.
 

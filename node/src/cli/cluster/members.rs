@@ -11,9 +11,9 @@ use everlog_proto::cluster::{GroupStatus, StatusReply};
 use serde_json::json;
 
 use super::{ask, ask_all, request};
-use crate::shells::{
-    members::{Listed, MemberRequest, state_name},
-    messages::{NodeMessage, NodeReply},
+use crate::{
+    admin::membership::{Listed, MemberRequest, state_name},
+    runtime::rpc::{NodeMessage, NodeReply},
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -21,7 +21,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// A command that sees no progress for so long says where to look, and gives up after so long.
 const HINT_AFTER: Duration = Duration::from_secs(30);
-const PATIENCE: Duration = Duration::from_secs(3_600);
+const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Args)]
 pub(super) struct Target {
@@ -161,7 +161,7 @@ pub(super) async fn replace(address: &str, removal: &Removal, name: &str) -> Res
 async fn await_join(address: &str, name: &str, not: Option<NodeId>) -> Result<()> {
     watch(address, |view| match view.find(name).ok().filter(|it| it.stays() && Some(it.info.id) != not) {
         None => Some(format!(
-            "start the node with an empty folder: everlog server --join {} --name {name}",
+            "start the node with an empty directory: everlog server --join {} --name {name}",
             view.status.peer_address
         )),
         Some(member) => {
@@ -261,7 +261,7 @@ async fn watch(address: &str, left: impl Fn(&View) -> Option<String>) -> Result<
                 "a shard waits for a node that is down, behind or short of room; see `everlog cluster status`"
             );
         }
-        ensure!(since.elapsed() < PATIENCE, "nothing has changed for an hour; the cluster goes on trying");
+        ensure!(since.elapsed() < TIMEOUT, "nothing has changed for an hour; the cluster goes on trying");
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

@@ -5,18 +5,18 @@ use clap::Args;
 
 use super::{ask, list};
 use crate::{
+    admin::backup::restore,
     cli::{join, server::NodeOptions},
-    consensus::folder::{Folder, Origin},
-    shells::backup::restore,
 };
+use everlog_raft::data_dir::{DataDir, Origin};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
     #[command(flatten)]
     node: NodeOptions,
-    /// A copy of the data folder of another survivor, for the shards that this node lacks or has less of. It
+    /// A copy of the data directory of another survivor, for the shards that this node lacks or has less of. It
     /// is used up.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     with: Vec<std::path::PathBuf>,
     /// Also take a copy of a shard that is known to be out of date, since the shard has moved away.
     #[arg(long)]
@@ -34,26 +34,26 @@ pub(super) async fn run(options: Options) -> Result<()> {
     let config = join::numbered(options.node.load()?)?;
     let (me, data) = (config.node_id, &config.data_dir);
     ensure!(
-        Folder::origin(data)? != Origin::None,
-        "the data folder {} belongs to no cluster",
+        DataDir::origin(data)? != Origin::None,
+        "the data directory {} belongs to no cluster",
         data.display()
     );
-    let folder = Folder::open(data, me, config.raft.shards)?;
-    ensure!(folder.initialized(), "the data folder {} was never complete", data.display());
-    ensure!(!folder.removed().contains(&me), "node {me} was removed, and lacks all that happened since");
+    let dir = DataDir::open(data, me, config.raft.shards)?;
+    ensure!(dir.initialized(), "the data directory {} was never complete", data.display());
+    ensure!(!dir.removed().contains(&me), "node {me} was removed, and lacks all that happened since");
     let mut survivors = Vec::new();
     for path in &options.with {
-        let other = Folder::open_any(path)?.filter(|other| other.cluster_id() == folder.cluster_id());
+        let other = DataDir::open_any(path)?.filter(|other| other.cluster_id() == dir.cluster_id());
         survivors
-            .push(other.with_context(|| format!("{} is no data folder of this cluster", path.display()))?);
+            .push(other.with_context(|| format!("{} is no data directory of this cluster", path.display()))?);
     }
-    let others = folder.others(&config);
+    let others = dir.others(&config);
     let answers = futures::future::join_all(others.values().map(|address| ask(address))).await;
     let running: Vec<u64> = answers.iter().flatten().map(|status| status.node_id).collect();
     ensure!(
         running.is_empty(),
         "other nodes still run: {}. If they are a majority with this one, start it again. If they were \
-         recovered, join them with an empty folder. Otherwise stop them",
+         recovered, join them with an empty directory. Otherwise stop them",
         list(&running)
     );
     say!("Node {me} becomes the only node of a new cluster. It gives up {} other nodes.", others.len());
@@ -62,9 +62,9 @@ pub(super) async fn run(options: Options) -> Result<()> {
     );
     say!("- Shards may end at different moments: a workflow may wait for a child that is lost.");
     say!(
-        "- The other nodes must never start with their old folders: together they would be a second cluster."
+        "- The other nodes must never start with their old directories: together they would be a second cluster."
     );
-    if let Some(why) = folder.recovering() {
+    if let Some(why) = dir.recovering() {
         say!("- This node may lack much more: {why}.");
     }
     if options.accept_damaged {
@@ -72,13 +72,13 @@ pub(super) async fn run(options: Options) -> Result<()> {
             "- Unreadable data is dropped. Workflows that had rows there may be missing, outdated or incomplete."
         );
     }
-    ensure!(options.confirm, "nothing was changed; keep a copy of the folder, and repeat with --confirm");
+    ensure!(options.confirm, "nothing was changed; keep a copy of the directory, and repeat with --confirm");
     let accepted = restore::Accepted { stale: options.accept_stale, damaged: options.accept_damaged };
-    for damage in restore::recover(&config, &folder, &survivors, accepted).await? {
+    for damage in restore::recover(&config, &dir, &survivors, accepted).await? {
         say!("Damage: {damage}");
     }
     say!(
-        "Done. Start this node as before, and the others with empty folders and `--join {}`.",
+        "Done. Start this node as before, and the others with empty directories and `--join {}`.",
         config.me().peer
     );
     Ok(())

@@ -10,9 +10,9 @@ use everlog_proto::cluster::StatusRequest;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinSet;
 
-use crate::base::config::{Config, ENVIRONMENT_PREFIX};
-use crate::base::risen;
-use crate::consensus::peer;
+use everlog_common::config::{Config, ENVIRONMENT_PREFIX};
+use everlog_common::risen;
+use everlog_raft::transport;
 
 /// The name of the configuration that is written for each node, next to its data.
 const CONFIG_FILE: &str = "everlog.toml";
@@ -21,7 +21,7 @@ const RESTART_PAUSE: Duration = Duration::from_millis(500);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
 const YOUNG: Duration = Duration::from_secs(5);
 /// A node that ended by itself so often in a row, and young each time, will not do better the next time.
-/// At the first start once is enough: a port that somebody else has, a folder of another node.
+/// At the first start once is enough: a port that somebody else has, a directory of another node.
 const FAILURES_MAX: u32 = 3;
 /// How long a node may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
@@ -78,8 +78,8 @@ pub(super) async fn announce_ready(peers: Vec<SocketAddr>) -> anyhow::Result<()>
 }
 
 async fn is_ready(address: SocketAddr) -> bool {
-    let Ok(mut client) = peer::admin_client(&address.to_string()).await else { return false };
-    let status = tokio::time::timeout(peer::STATUS_TIMEOUT, client.status(StatusRequest {})).await;
+    let Ok(mut client) = transport::admin_client(&address.to_string()).await else { return false };
+    let status = tokio::time::timeout(transport::STATUS_TIMEOUT, client.status(StatusRequest {})).await;
     matches!(status, Ok(Ok(status)) if status.get_ref().ready)
 }
 

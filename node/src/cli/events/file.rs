@@ -66,8 +66,8 @@ mod tests {
 
     #[test]
     fn a_consumer_goes_on_behind_the_last_whole_line() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, whole) = (folder.path().join("events"), "{\"cursor\":\"a\"}\n{\"cursor\":\"b\"}\n");
+        let dir = tempfile::tempdir().unwrap();
+        let (path, whole) = (dir.path().join("events"), "{\"cursor\":\"a\"}\n{\"cursor\":\"b\"}\n");
         let recovered = |text: &str, offset| {
             std::fs::write(&path, text).unwrap();
             let mut checkpoint = Checkpoint { cursor: "saved".into(), offset };

@@ -8,11 +8,9 @@ use everlog_proto::events::v1::Event;
 use ring::{digest, hmac};
 
 use super::{Checkpoint, Sink};
-use crate::{
-    api::http::json_of_event,
-    base::{clock::Clock, tls},
-    cli::client::Backoff,
-};
+use crate::cli::client::Backoff;
+use everlog_api::http::json_of_event;
+use everlog_common::{clock::Clock, tls};
 
 const BATCH_EVENTS_MAX: i32 = 100;
 const POST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -24,18 +24,18 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    api::{grpc::service::WORKFLOW_SERVICE, http::message_of_json},
+    admin::import::EVENTS_MAX,
     cli::{
-        client::{Client, PATIENCE},
+        client::{Client, TIMEOUT},
         replay::files_in,
     },
-    shells::import::EVENTS_MAX,
 };
+use everlog_api::{grpc::service::WORKFLOW_SERVICE, http::message_of_json};
 
-/// Not `json`: tools that replay a folder take those for histories.
+/// Not `json`: tools that replay a directory take those for histories.
 pub(super) const DESCRIPTION_EXTENSION: &str = "description";
-/// The longest time-out of a workflow task, and a little more.
-const TASK_PATIENCE: Duration = Duration::from_secs(130);
+/// The longest timeout of a workflow task, and a little more.
+const TASK_TIMEOUT: Duration = Duration::from_secs(130);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -142,7 +142,7 @@ async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
         if task.is_none_or(|task| task.state() != PendingWorkflowTaskState::Started) {
             break (usize::try_from(info.history_length)?, description);
         }
-        ensure!(began.elapsed() < TASK_PATIENCE, "a worker keeps its workflow task: stop the workers first");
+        ensure!(began.elapsed() < TASK_TIMEOUT, "a worker keeps its workflow task: stop the workers first");
         tokio::time::sleep(LOOK_EVERY).await;
     };
     ensure!(length <= EVENTS_MAX, "it has more than {EVENTS_MAX} events");
@@ -168,7 +168,7 @@ async fn call<Answer: prost::Message + Default + 'static>(
     method: &str,
     request: &(impl prost::Message + Clone + 'static),
 ) -> Result<Answer> {
-    let answer = client.call(WORKFLOW_SERVICE, method, request, PATIENCE).await;
+    let answer = client.call(WORKFLOW_SERVICE, method, request, TIMEOUT).await;
     answer.map_err(|status| anyhow!("the source says: {}", status.message()))
 }
 

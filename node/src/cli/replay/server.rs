@@ -22,7 +22,7 @@ use everlog_proto::api::{
 use tokio::{
     net::TcpListener,
     sync::{Notify, oneshot},
-    time::{sleep, timeout},
+    time::{self, sleep},
 };
 use tonic::{
     Status,
@@ -30,7 +30,7 @@ use tonic::{
     transport::{Server, server::TcpIncoming},
 };
 
-use crate::api::{
+use everlog_api::{
     call::{Answer, encode},
     grpc::{
         held::HeldBytes,
@@ -79,14 +79,14 @@ impl ReplayServer {
             .await
         {
             Ok(answer) => wire::answer(&answer, Encoding::Identity),
-            Err(status) => wire::refusal(&status),
+            Err(status) => wire::rejection(&status),
         });
         let connections = TcpIncoming::from(listener).with_nodelay(Some(true));
         Ok(Server::builder().add_routes(Routes::from(routes)).serve_with_incoming(connections).await?)
     }
 
     /// Hands a history to the worker of a queue, or else of its own.
-    pub(super) async fn replay(&self, history: History, queue: Option<&str>, patience: Duration) -> Verdict {
+    pub(super) async fn replay(&self, history: History, queue: Option<&str>, timeout: Duration) -> Verdict {
         let mut task = query_task(history)?;
         // A worker would answer a second history of one run, or that of a reset, from its cache.
         if let Some(run) = &mut task.workflow_execution
@@ -100,14 +100,14 @@ impl ReplayServer {
         if !self.state().deserted.contains(&queue) {
             self.state().replay = Some(Replay { queue: queue.clone(), task, is_taken: false, verdict });
             self.offers.notify_waiters();
-            if let Ok(Ok(verdict)) = timeout(patience, is_given).await {
+            if let Ok(Ok(verdict)) = time::timeout(timeout, is_given).await {
                 return verdict;
             }
         }
         let mut state = self.state();
         state.replay = None;
         if state.polled.contains(&queue) {
-            return Err(format!("the worker has not answered within {patience:?}"));
+            return Err(format!("the worker has not answered within {timeout:?}"));
         }
         let why = match &state.polled {
             none if none.is_empty() => "no worker has come; it must connect to TEMPORAL_ADDRESS".to_owned(),
@@ -145,7 +145,7 @@ impl ReplayServer {
                 return Err(Status::invalid_argument(why));
             }
             "PollWorkflowTaskQueue" => {
-                return Ok(timeout(POLL_MAX, self.poll(decode(message)?)).await.unwrap_or_default());
+                return Ok(time::timeout(POLL_MAX, self.poll(decode(message)?)).await.unwrap_or_default());
             }
             "GetWorkflowExecutionHistory" => {
                 let history = self.state().replay.as_ref().and_then(|replay| replay.task.history.clone());

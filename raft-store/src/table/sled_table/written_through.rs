@@ -20,12 +20,12 @@ use crate::Error;
 const INCOMPLETE_SUFFIX: &str = ".generating";
 const INCOMPLETE_PREFIX: &str = "snap.";
 
-/// Makes a folder ready for sled: its file exists, is on the disk as it is read, and is written through.
-pub(super) fn prepare(folder: &Path, db_file: &str, may_be_unsafe: bool) -> Result<File, Error> {
+/// Makes a directory ready for sled: its file exists, is on the disk as it is read, and is written through.
+pub(super) fn prepare(dir: &Path, db_file: &str, may_be_unsafe: bool) -> Result<File, Error> {
     let failed = |path: &Path| Error::io(path.display().to_string());
-    fs::create_dir_all(folder).map_err(failed(folder))?;
-    remove_incomplete(folder).map_err(failed(folder))?;
-    let path = folder.join(db_file);
+    fs::create_dir_all(dir).map_err(failed(dir))?;
+    remove_incomplete(dir).map_err(failed(dir))?;
+    let path = dir.join(db_file);
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
     let file = file.map_err(failed(&path))?;
     match write_through(&file).map_err(failed(&path))? {
@@ -44,8 +44,8 @@ pub(super) fn prepare(folder: &Path, db_file: &str, may_be_unsafe: bool) -> Resu
     Ok(file)
 }
 
-fn remove_incomplete(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn remove_incomplete(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
@@ -91,13 +91,13 @@ mod tests {
 
     #[test]
     fn a_copy_of_the_file_is_written_through_again() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let prepared = prepare(folder.path(), "db", true).expect("it is ready");
+        let dir = tempfile::tempdir().expect("a directory");
+        let prepared = prepare(dir.path(), "db", true).expect("it is ready");
         let expected = write_through(&prepared).expect("it is known");
-        let path = folder.path().join("db");
-        fs::copy(&path, folder.path().join("copy")).expect("it copies");
-        fs::rename(folder.path().join("copy"), &path).expect("it replaces");
-        let prepared = prepare(folder.path(), "db", true).expect("it is ready");
+        let path = dir.path().join("db");
+        fs::copy(&path, dir.path().join("copy")).expect("it copies");
+        fs::rename(dir.path().join("copy"), &path).expect("it replaces");
+        let prepared = prepare(dir.path(), "db", true).expect("it is ready");
         assert_eq!(write_through(&prepared).expect("it is known"), expected);
         if expected == Durability::WrittenThrough {
             assert!(has_flag(&File::open(path).expect("it opens")), "the flag reads back");

@@ -38,7 +38,7 @@ type Direction = (u64, u64);
 const TRAVEL: Duration = Duration::from_millis(2);
 /// As between nodes: requests with entries that are under way, and how much longer than a heartbeat they may take.
 const PIPELINE_DEPTH: usize = 32;
-const APPEND_PATIENCE: u32 = 10;
+const APPEND_TIMEOUT: u32 = 10;
 
 /// All members see the same network.
 #[derive(Clone, Default)]
@@ -233,7 +233,7 @@ impl RaftNetworkV2<Types> for Connection {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let limit = option.soft_ttl() * APPEND_PATIENCE;
+        let limit = option.soft_ttl() * APPEND_TIMEOUT;
         let connection = &*self;
         let answers = input
             .map(move |request| {

@@ -42,8 +42,8 @@ pub(super) fn unknown_at_most_once(evidence: &Evidence, complaints: &mut Complai
     counted(evidence, complaints, |outcome| *outcome == Outcome::Unknown, |found| found <= 1);
 }
 
-pub(super) fn refused_is_absent(evidence: &Evidence, complaints: &mut Complaints) {
-    counted(evidence, complaints, |outcome| matches!(outcome, Outcome::Refused { .. }), |found| found == 0);
+pub(super) fn rejected_is_absent(evidence: &Evidence, complaints: &mut Complaints) {
+    counted(evidence, complaints, |outcome| matches!(outcome, Outcome::Rejected { .. }), |found| found == 0);
 }
 
 /// Every mark in a history belongs to an operation of that workflow and that kind.
@@ -138,7 +138,7 @@ fn is_marked(kind: EventType) -> bool {
 fn told(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Acknowledged { .. } => "acknowledged".into(),
-        Outcome::Refused { why } => format!("refused: {why}"),
+        Outcome::Rejected { why } => format!("rejected: {why}"),
         Outcome::Unknown => "unknown".into(),
     }
 }
@@ -180,10 +180,10 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_write_is_not_there() {
-        let refused = || Outcome::Refused { why: "NotFound".into() };
-        keeps(&Trace::good().operation("w", Kind::CompleteTask, "t-9", refused()));
-        broken(refused_is_absent, &Trace::good().outcome("s-1", refused()));
+    fn a_rejected_write_is_not_there() {
+        let rejected = || Outcome::Rejected { why: "NotFound".into() };
+        keeps(&Trace::good().operation("w", Kind::CompleteTask, "t-9", rejected()));
+        broken(rejected_is_absent, &Trace::good().outcome("s-1", rejected()));
     }
 
     #[test]

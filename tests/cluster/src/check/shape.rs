@@ -46,9 +46,9 @@ pub(super) fn answered_once(evidence: &Evidence, complaints: &mut Complaints) {
             let is_beginning =
                 matches!(event.kind, EventType::WorkflowTaskStarted | EventType::ActivityTaskStarted);
             if scheduled < 1 || scheduled >= event.id {
-                let story =
+                let scenario =
                     format!("on {} event {} answers {scheduled}, which comes later", view.node, event.id);
-                complaints.add(&run.workflow_id, story);
+                complaints.add(&run.workflow_id, scenario);
             }
             if let Some(other) = answers.insert((scheduled, is_beginning), event.id) {
                 complaints.add(

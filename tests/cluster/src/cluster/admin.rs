@@ -66,7 +66,7 @@ pub fn add(cluster: &mut Cluster, name: &str) -> Result<usize> {
     Ok(id)
 }
 
-/// Lets machines that have left join again, with empty folders.
+/// Lets machines that have left join again, with empty directories.
 pub async fn grow(cluster: &mut Cluster, ids: &[usize]) -> Result<()> {
     for &id in ids {
         cluster.let_join(id);
@@ -77,10 +77,10 @@ pub async fn grow(cluster: &mut Cluster, ids: &[usize]) -> Result<()> {
     cluster.wait_ready().await
 }
 
-/// The backup is incremental if the folder has an earlier one.
-pub async fn back_up(cluster: &Cluster, through: usize, folder: &Path) -> Result<String> {
+/// The backup is incremental if the directory has an earlier one.
+pub async fn back_up(cluster: &Cluster, through: usize, dir: &Path) -> Result<String> {
     let peer = &cluster.nodes[through - 1].addresses.peer;
-    everlog(&["backup", "create", &folder.to_string_lossy(), "--incremental", "--peer", peer]).await
+    everlog(&["backup", "create", &dir.to_string_lossy(), "--incremental", "--peer", peer]).await
 }
 
 /// All nodes lose their disks, and the first one starts from the backup, with another number of shards.
@@ -94,7 +94,7 @@ pub async fn restore(cluster: &mut Cluster, backup: &Path) -> Result<()> {
         ["--set=peers=[]", "--set=bootstrap_expect=0", "--set=raft.shards=5"].map(str::to_owned).into();
     // A large backup takes many checkpoints.
     first.offline(&["restore", &backup, "--set=store.checkpoint_bytes=32768"]).await?;
-    refused(first.offline(&["restore", &backup]).await, "is not empty")?;
+    rejected(first.offline(&["restore", &backup]).await, "is not empty")?;
     first.start()?;
     cluster.wait_ready().await
 }
@@ -116,8 +116,8 @@ pub async fn wait_voters(cluster: &Cluster) -> Result<()> {
     }
 }
 
-/// Fails unless a command was refused with these words.
-pub fn refused(outcome: Result<String>, words: &str) -> Result<()> {
+/// Fails unless a command was rejected with these words.
+pub fn rejected(outcome: Result<String>, words: &str) -> Result<()> {
     ensure!(
         outcome.as_ref().is_err_and(|error| error.to_string().contains(words)),
         "not `{words}`: {outcome:?}"

@@ -1,6 +1,6 @@
 /* Preloaded into a node, it gives the node a sick machine.
  *
- * $EVERLOG_TEST_MACHINE is a folder. While there is a file "hangs" in it, no write or sync of a file in "data" beside it
+ * $EVERLOG_TEST_MACHINE is a directory. While there is a file "hangs" in it, no write or sync of a file in "data" beside it
  * returns. The file "clock" says by how many seconds the time of day is ahead. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -12,9 +12,9 @@
 #include <unistd.h>
 
 static const char *of_machine(char *path, const char *name) {
-    const char *folder = getenv("EVERLOG_TEST_MACHINE");
-    if (!folder) return NULL;
-    snprintf(path, PATH_MAX, "%s/%s", folder, name);
+    const char *directory = getenv("EVERLOG_TEST_MACHINE");
+    if (!directory) return NULL;
+    snprintf(path, PATH_MAX, "%s/%s", directory, name);
     return path;
 }
 

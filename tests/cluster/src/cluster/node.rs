@@ -25,7 +25,7 @@ pub struct Addresses {
 pub struct Node {
     pub id: usize,
     pub addresses: Addresses,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Further arguments of the server.
     pub arguments: Vec<String>,
     /// It is not waited for, asked or compared any more.
@@ -43,17 +43,17 @@ impl Node {
         id: usize,
         addresses: &Addresses,
         binary: &Path,
-        folder: PathBuf,
+        dir: PathBuf,
         members: &[Addresses],
         settings: &[&str],
     ) -> Result<Self> {
-        fs::create_dir_all(&folder)?;
+        fs::create_dir_all(&dir)?;
         let (addresses, binary) = (addresses.clone(), binary.to_owned());
-        let data_dir = folder.join("data");
+        let data_dir = dir.join("data");
         let node = Self {
             id,
             addresses,
-            folder,
+            dir,
             data_dir,
             binary,
             process: None,
@@ -66,8 +66,8 @@ impl Node {
     }
 
     /// Puts the data elsewhere. To be called before the first start.
-    pub fn put_data_in(&mut self, folder: &Path, members: &[Addresses], settings: &[&str]) -> Result<()> {
-        self.data_dir = folder.join(format!("data-{}", self.id));
+    pub fn put_data_in(&mut self, dir: &Path, members: &[Addresses], settings: &[&str]) -> Result<()> {
+        self.data_dir = dir.join(format!("data-{}", self.id));
         Ok(fs::write(self.config_file(), config(self, members, settings)?)?)
     }
 
@@ -78,27 +78,27 @@ impl Node {
 
     /// While its disk hangs, nothing that the node writes or syncs comes to an end.
     pub fn hang_disk(&self, hangs: bool) -> Result<()> {
-        let file = self.folder.join("hangs");
+        let file = self.dir.join("hangs");
         let done = if hangs { fs::write(file, "") } else { fs::remove_file(file) };
         Ok(done?)
     }
 
     pub fn set_clock_ahead(&self, by: Duration) -> Result<()> {
         // Never half written: the node reads it all the time.
-        let (next, file) = (self.folder.join("clock.next"), self.folder.join("clock"));
+        let (next, file) = (self.dir.join("clock.next"), self.dir.join("clock"));
         fs::write(&next, by.as_secs().to_string())?;
         Ok(fs::rename(next, file)?)
     }
 
     pub fn config_file(&self) -> PathBuf {
-        self.folder.join("everlog.toml")
+        self.dir.join("everlog.toml")
     }
 
     pub fn data_dir(&self) -> PathBuf {
         self.data_dir.clone()
     }
 
-    /// The process is killed, and its data folder is gone.
+    /// The process is killed, and its data directory is gone.
     pub fn lose_disk(&mut self) -> Result<()> {
         self.kill();
         if self.data_dir.exists() {
@@ -128,7 +128,7 @@ impl Node {
         let log = File::options().create(true).append(true).open(self.log_file())?;
         let mut command = Command::new(&self.binary);
         if let Some(library) = &self.machine {
-            command.env("LD_PRELOAD", library).env("EVERLOG_TEST_MACHINE", &self.folder);
+            command.env("LD_PRELOAD", library).env("EVERLOG_TEST_MACHINE", &self.dir);
         }
         command
             .arg("server")
@@ -204,7 +204,7 @@ impl Node {
     }
 
     pub fn log_file(&self) -> PathBuf {
-        self.folder.join("log")
+        self.dir.join("log")
     }
 
     pub fn log_tail(&self) -> String {

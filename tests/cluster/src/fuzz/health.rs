@@ -34,7 +34,7 @@ const WORKFLOWS: usize = 32;
 /// Until all of them have finished, also on a machine that has other things to do.
 const FINISH_LIMIT: Duration = Duration::from_secs(45);
 const POLL_LIMIT: Duration = Duration::from_secs(2);
-/// What the server is told: it refuses polls that hardly wait.
+/// What the server is told: it rejects polls that hardly wait.
 pub(super) const POLL_DEADLINE: Duration = Duration::from_secs(10);
 const POLLS_AT_ONCE: usize = 4;
 const PANIC: &str = "panicked at";
@@ -134,7 +134,7 @@ impl Health {
         };
         match self.api.persist(number, deadline, start).await {
             Answer::Done(_) => Ok(workflow_id),
-            Answer::Refused(status) | Answer::Unknown(_, status) => bail!("start {workflow_id}: {status}"),
+            Answer::Rejected(status) | Answer::Unknown(_, status) => bail!("start {workflow_id}: {status}"),
         }
     }
 

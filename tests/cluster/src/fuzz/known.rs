@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Value};
 
-use super::story::Said;
-use crate::unique::Chance;
+use super::scenario::Said;
+use crate::unique::Rng;
 
 /// Older values are forgotten.
 const VALUES_MAX: usize = 16;
@@ -27,11 +27,11 @@ impl Known {
         }
     }
 
-    pub(super) fn any(&mut self, field: &FieldDescriptor, chance: &mut Chance) -> Option<Value> {
+    pub(super) fn any(&mut self, field: &FieldDescriptor, rng: &mut Rng) -> Option<Value> {
         let key = key(field);
         let values = self.0.get_mut(&key)?;
-        let at = chance.below(values.len() as u64) as usize;
-        let is_spent = key.ends_with("task_token") && chance.below(USED_AGAIN_ONE_IN) != 0;
+        let at = rng.below(values.len() as u64) as usize;
+        let is_spent = key.ends_with("task_token") && rng.below(USED_AGAIN_ONE_IN) != 0;
         if is_spent { values.remove(at) } else { values.get(at).cloned() }
     }
 }

@@ -14,9 +14,9 @@ use prost_reflect::{
 };
 
 use super::{known::Known, method::Method};
-use crate::{api::NAMESPACE, unique::Chance};
+use crate::{api::NAMESPACE, unique::Rng};
 
-/// Without these a request is refused, or does nothing.
+/// Without these a request is rejected, or does nothing.
 const NEEDED: &[&str] = &[
     "action",
     "activity_id",
@@ -89,7 +89,7 @@ const SCRATCH_NAMESPACES: u64 = 12;
 const UPDATE_PACKAGE: &str = "temporal.api.update.v1";
 
 pub struct Maker<'a> {
-    chance: &'a mut Chance,
+    rng: &'a mut Rng,
     known: &'a mut Known,
     /// The number of the call, for what must be unlike all others.
     number: usize,
@@ -98,9 +98,9 @@ pub struct Maker<'a> {
 }
 
 impl<'a> Maker<'a> {
-    pub fn new(chance: &'a mut Chance, known: &'a mut Known, number: usize) -> Self {
-        let others_percent = *pick(&OTHERS_PERCENT, chance);
-        Self { chance, known, number, others_percent, changes_namespaces: false }
+    pub fn new(rng: &'a mut Rng, known: &'a mut Known, number: usize) -> Self {
+        let others_percent = *pick(&OTHERS_PERCENT, rng);
+        Self { rng, known, number, others_percent, changes_namespaces: false }
     }
 
     pub fn request(&mut self, method: &Method) -> DynamicMessage {
@@ -112,14 +112,14 @@ impl<'a> Maker<'a> {
         let mut message = DynamicMessage::new(of.clone());
         match of.full_name() {
             "google.protobuf.Duration" => {
-                let seconds = *pick(&[10, 20, 60, 3600, 86_400], self.chance);
+                let seconds = *pick(&[10, 20, 60, 3600, 86_400], self.rng);
                 message.set_field_by_name("seconds", Value::I64(seconds));
                 return message;
             }
             "google.protobuf.Timestamp" => {
                 let now =
                     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64);
-                let seconds = now + self.chance.below(7200) as i64 - 3600;
+                let seconds = now + self.rng.below(7200) as i64 - 3600;
                 message.set_field_by_name("seconds", Value::I64(seconds));
                 return message;
             }
@@ -128,7 +128,7 @@ impl<'a> Maker<'a> {
         }
         for oneof in of.oneofs().filter(|oneof| !oneof.is_synthetic()) {
             let fields: Vec<FieldDescriptor> = oneof.fields().collect();
-            let field = pick(&fields, self.chance);
+            let field = pick(&fields, self.rng);
             if levels > 0 {
                 let value = self.value(field, levels - 1);
                 message.set_field(field, value);
@@ -137,7 +137,7 @@ impl<'a> Maker<'a> {
         let single =
             |field: &FieldDescriptor| field.containing_oneof().is_none_or(|oneof| oneof.is_synthetic());
         for field in of.fields().filter(single) {
-            if levels > 0 && (is_needed(&field) || self.chance.below(100) < self.others_percent) {
+            if levels > 0 && (is_needed(&field) || self.rng.below(100) < self.others_percent) {
                 let value = self.value(&field, levels - 1);
                 message.set_field(&field, value);
             }
@@ -172,7 +172,7 @@ impl<'a> Maker<'a> {
                 if !paths.is_empty()
                     && let Some(Value::Message(mask)) = message.get_field_by_name_mut("update_mask")
                 {
-                    let path = Value::String(pick(&paths, self.chance).clone());
+                    let path = Value::String(pick(&paths, self.rng).clone());
                     mask.set_field_by_name("paths", Value::List(vec![path]));
                 }
             }
@@ -184,7 +184,7 @@ impl<'a> Maker<'a> {
         if field.is_map() {
             let entry = field.kind();
             let Some(entry) = entry.as_message() else { return field.default_value() };
-            let pairs = (0..=self.chance.below(3)).map(|_| {
+            let pairs = (0..=self.rng.below(3)).map(|_| {
                 let key = match entry.map_entry_key_field().kind() {
                     Kind::String => MapKey::String(self.map_key(field)),
                     kind => MapKey::default_value(&kind),
@@ -201,7 +201,7 @@ impl<'a> Maker<'a> {
             {
                 return Value::List(self.update_messages(field));
             }
-            let count = 1 + self.chance.below(5) / 3;
+            let count = 1 + self.rng.below(5) / 3;
             return Value::List((0..count).map(|_| self.single(field, levels)).collect());
         }
         self.single(field, levels)
@@ -212,21 +212,20 @@ impl<'a> Maker<'a> {
             Kind::Message(of) => Value::Message(self.message(&of, levels)),
             Kind::String => match self.text(field) {
                 Some(text) => Value::String(text),
-                None => self.known.any(field, self.chance).unwrap_or_else(|| Value::String(String::new())),
+                None => self.known.any(field, self.rng).unwrap_or_else(|| Value::String(String::new())),
             },
             Kind::Bytes => self
                 .known
-                .any(field, self.chance)
+                .any(field, self.rng)
                 .unwrap_or_else(|| Value::Bytes(format!("bytes-{}", self.number).into())),
-            Kind::Int64 => self
-                .known
-                .any(field, self.chance)
-                .unwrap_or_else(|| Value::I64(1 + self.chance.below(12) as i64)),
-            Kind::Int32 => Value::I32(self.chance.below(5) as i32),
+            Kind::Int64 => {
+                self.known.any(field, self.rng).unwrap_or_else(|| Value::I64(1 + self.rng.below(12) as i64))
+            }
+            Kind::Int32 => Value::I32(self.rng.below(5) as i32),
             Kind::Float => Value::F32(1.0),
             Kind::Double => Value::F64(2.0),
-            Kind::Bool => Value::Bool(self.chance.below(2) == 0),
-            Kind::Enum(of) => Value::EnumNumber(any_enum(&of, self.chance)),
+            Kind::Bool => Value::Bool(self.rng.below(2) == 0),
+            Kind::Enum(of) => Value::EnumNumber(any_enum(&of, self.rng)),
             kind => Value::default_value(&kind),
         }
     }
@@ -234,40 +233,40 @@ impl<'a> Maker<'a> {
     /// None: only the server knows such a text.
     fn text(&mut self, field: &FieldDescriptor) -> Option<String> {
         let message = field.parent_message();
-        let one_of = |what: &str, count: u64, chance: &mut Chance| format!("{what}-{}", chance.below(count));
+        let one_of = |what: &str, count: u64, rng: &mut Rng| format!("{what}-{}", rng.below(count));
         Some(match (message.name(), field.name()) {
             (_, "namespace") | ("RegisterNamespaceRequest", _) if self.changes_namespaces => {
-                one_of("scratch", SCRATCH_NAMESPACES, self.chance)
+                one_of("scratch", SCRATCH_NAMESPACES, self.rng)
             }
             (_, "namespace") => NAMESPACE.to_owned(),
-            ("TaskQueue", "name") | (_, "task_queue" | "normal_name") => one_of("queue", QUEUES, self.chance),
-            ("EndpointSpec", "name") | (_, "endpoint") => one_of("endpoint", QUEUES, self.chance),
+            ("TaskQueue", "name") | (_, "task_queue" | "normal_name") => one_of("queue", QUEUES, self.rng),
+            ("EndpointSpec", "name") | (_, "endpoint") => one_of("endpoint", QUEUES, self.rng),
             ("WorkflowType" | "ActivityType", "name") | (_, "workflow_type") => {
-                one_of("type", TYPES, self.chance)
+                one_of("type", TYPES, self.rng)
             }
-            (_, "deployment_name" | "build_id") => one_of(field.name(), TYPES, self.chance),
+            (_, "deployment_name" | "build_id") => one_of(field.name(), TYPES, self.rng),
             (_, "request_id") => format!("request-{}", self.number),
             (_, "cron_schedule" | "cron_string") => "0 12 * * *".to_owned(),
             (_, "timezone_name" | "timezone") => "Europe/Berlin".to_owned(),
             (_, "query" | "visibility_query") => {
-                let id = self.chance.below(NAMES);
+                let id = self.rng.below(NAMES);
                 let queries = [
                     format!("WorkflowId = 'workflow_id-{id}'"),
                     "WorkflowType = 'type-1' AND ExecutionStatus = 'Running'".to_owned(),
                     "StartTime > '2020-01-01T00:00:00Z'".to_owned(),
                 ];
-                pick(&queries, self.chance).clone()
+                pick(&queries, self.rng).clone()
             }
-            (_, "search_attributes") => one_of("Attribute", ATTRIBUTES, self.chance),
-            (_, "run_id") if self.chance.below(4) != 0 => String::new(),
+            (_, "search_attributes") => one_of("Attribute", ATTRIBUTES, self.rng),
+            (_, "run_id") if self.rng.below(4) != 0 => String::new(),
             (_, "url") => "http://127.0.0.1:9/callback".to_owned(),
             (
                 _,
                 name @ ("workflow_id" | "activity_id" | "schedule_id" | "job_id" | "update_id" | "timer_id"
                 | "operation_id"),
-            ) => one_of(name, NAMES, self.chance),
+            ) => one_of(name, NAMES, self.rng),
             (_, name) if name == "id" || name.ends_with("_id") || name.ends_with("token") => return None,
-            (_, name) => one_of(name, TYPES, self.chance),
+            (_, name) => one_of(name, TYPES, self.rng),
         })
     }
 
@@ -276,7 +275,7 @@ impl<'a> Maker<'a> {
             "indexed_fields" | "search_attributes" => "Attribute",
             _ => "key",
         };
-        format!("{what}-{}", self.chance.below(ATTRIBUTES))
+        format!("{what}-{}", self.rng.below(ATTRIBUTES))
     }
 
     /// JSON, now and then with more metadata, as codecs that encrypt add it.
@@ -286,11 +285,11 @@ impl<'a> Maker<'a> {
             metadata.insert(MapKey::String(key.into()), Value::Bytes(value.to_owned().into()));
         };
         note("encoding", "json/plain");
-        for key in 0..self.chance.below(4) {
+        for key in 0..self.rng.below(4) {
             note(&format!("encryption-{key}"), "yes");
         }
         payload.set_field_by_name("metadata", Value::Map(metadata));
-        let data = format!("\"text-{}\"", self.chance.below(9));
+        let data = format!("\"text-{}\"", self.rng.below(9));
         payload.set_field_by_name("data", Value::Bytes(data.into()));
         payload
     }
@@ -301,13 +300,13 @@ impl<'a> Maker<'a> {
         let Some(of) = kind.as_message() else { return Vec::new() };
         let Some(update) = of
             .get_field_by_name("protocol_instance_id")
-            .and_then(|field| self.known.any(&field, self.chance))
+            .and_then(|field| self.known.any(&field, self.rng))
             .and_then(|value| value.as_str().map(str::to_owned))
         else {
             return Vec::new();
         };
         let bodies: &[&str] =
-            if self.chance.below(4) == 0 { &["Rejection"] } else { &["Acceptance", "Response"] };
+            if self.rng.below(4) == 0 { &["Rejection"] } else { &["Acceptance", "Response"] };
         let mut messages = Vec::new();
         for name in bodies {
             let full_name = format!("{UPDATE_PACKAGE}.{name}");
@@ -351,12 +350,12 @@ fn is_needed(field: &FieldDescriptor) -> bool {
     }
 }
 
-pub(super) fn pick<'a, T>(of: &'a [T], chance: &mut Chance) -> &'a T {
-    &of[chance.below(of.len() as u64) as usize]
+pub(super) fn pick<'a, T>(of: &'a [T], rng: &mut Rng) -> &'a T {
+    &of[rng.below(of.len() as u64) as usize]
 }
 
 /// A value that says something, if there is one.
-fn any_enum(of: &EnumDescriptor, chance: &mut Chance) -> i32 {
+fn any_enum(of: &EnumDescriptor, rng: &mut Rng) -> i32 {
     let numbers: Vec<i32> = of.values().map(|value| value.number()).filter(|number| *number != 0).collect();
-    if numbers.is_empty() { 0 } else { *pick(&numbers, chance) }
+    if numbers.is_empty() { 0 } else { *pick(&numbers, rng) }
 }

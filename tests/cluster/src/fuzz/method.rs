@@ -11,7 +11,7 @@ use tonic::{Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::C
 use super::health::POLL_DEADLINE;
 use crate::{
     api::{limited, with_deadline},
-    unique::Chance,
+    unique::Rng,
 };
 
 const SERVICES: [&str; 2] =
@@ -65,8 +65,8 @@ pub fn all() -> Result<Vec<Method>> {
     Ok(methods)
 }
 
-pub(super) fn any<'a>(methods: &'a [Method], chance: &mut Chance) -> &'a Method {
-    let mut drawn = chance.below(methods.iter().map(|method| method.weight).sum());
+pub(super) fn any<'a>(methods: &'a [Method], rng: &mut Rng) -> &'a Method {
+    let mut drawn = rng.below(methods.iter().map(|method| method.weight).sum());
     let mut chosen = methods.iter().filter(|method| {
         let hit = drawn < method.weight;
         drawn = drawn.saturating_sub(method.weight);
@@ -96,9 +96,9 @@ mod tests {
 
     #[test]
     fn every_method_has_its_turn() {
-        let (methods, mut chance) = (all().unwrap(), Chance::new(1));
+        let (methods, mut rng) = (all().unwrap(), Rng::new(1));
         let drawn: std::collections::BTreeSet<String> =
-            (0..50_000).map(|_| any(&methods, &mut chance).name.clone()).collect();
+            (0..50_000).map(|_| any(&methods, &mut rng).name.clone()).collect();
         assert_eq!(drawn.len(), methods.len());
         assert!(methods.len() > 100);
     }

@@ -8,7 +8,7 @@ use prost_reflect::{
 };
 
 use super::make::pick;
-use crate::unique::Chance;
+use crate::unique::Rng;
 
 /// So many requests stay as they are, so that the cluster has something to lose.
 const UNTOUCHED_PERCENT: u64 = 60;
@@ -45,20 +45,20 @@ const NANOS: [i32; 8] = [i32::MIN, -1_000_000_000, -1, 0, 1, 999_999_999, 1_000_
 /// The second is an old zone file whose only change has passed.
 const OLD_ZONE: &[u8] = b"TZif\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\x01\0\0\0\x04\x60\0\0\0\0\0\0\x0e\x10\0\0XYZ\0";
 
-pub(super) fn some(message: &mut DynamicMessage, chance: &mut Chance) {
-    if chance.below(100) < UNTOUCHED_PERCENT {
+pub(super) fn some(message: &mut DynamicMessage, rng: &mut Rng) {
+    if rng.below(100) < UNTOUCHED_PERCENT {
         return;
     }
-    for _ in 0..=chance.below(TWISTS_MAX) {
-        if chance.below(NESTED_ONE_IN) != 0 || !nest(message, chance) {
-            twist(message, chance);
+    for _ in 0..=rng.below(TWISTS_MAX) {
+        if rng.below(NESTED_ONE_IN) != 0 || !nest(message, rng) {
+            twist(message, rng);
         }
     }
 }
 
 /// Changes one field somewhere in a message.
-fn twist(message: &mut DynamicMessage, chance: &mut Chance) {
-    if within_any(message, |inner| twist(inner, chance)) {
+fn twist(message: &mut DynamicMessage, rng: &mut Rng) {
+    if within_any(message, |inner| twist(inner, rng)) {
         return;
     }
     let fields: Vec<FieldDescriptor> = message.descriptor().fields().collect();
@@ -66,9 +66,8 @@ fn twist(message: &mut DynamicMessage, chance: &mut Chance) {
         return;
     }
     let set: Vec<FieldDescriptor> = message.fields().map(|(field, _)| field).collect();
-    let field =
-        if set.is_empty() || chance.below(3) == 0 { pick(&fields, chance) } else { pick(&set, chance) };
-    if chance.below(100) < DEEPER_PERCENT && message.has_field(field) {
+    let field = if set.is_empty() || rng.below(3) == 0 { pick(&fields, rng) } else { pick(&set, rng) };
+    if rng.below(100) < DEEPER_PERCENT && message.has_field(field) {
         let inner = match message.get_field_mut(field) {
             Value::Message(inner) => Some(inner),
             Value::List(values) => values.iter_mut().find_map(Value::as_message_mut),
@@ -76,110 +75,110 @@ fn twist(message: &mut DynamicMessage, chance: &mut Chance) {
             _ => None,
         };
         if let Some(inner) = inner {
-            return twist(inner, chance);
+            return twist(inner, rng);
         }
     }
-    match extreme(field, message, chance) {
+    match extreme(field, message, rng) {
         Some(value) => message.set_field(field, value),
         None => message.clear_field(field),
     }
 }
 
 /// None: the field is left out.
-fn extreme(field: &FieldDescriptor, message: &DynamicMessage, chance: &mut Chance) -> Option<Value> {
+fn extreme(field: &FieldDescriptor, message: &DynamicMessage, rng: &mut Rng) -> Option<Value> {
     if field.is_list() {
         let present = message.get_field(field);
         let first = present.as_list().and_then(|values| values.first().cloned());
-        let one = first.or_else(|| single(&field.kind(), field.name(), chance))?;
-        return Some(Value::List(vec![one.clone(); repeats(&one, chance)]));
+        let one = first.or_else(|| single(&field.kind(), field.name(), rng))?;
+        return Some(Value::List(vec![one.clone(); repeats(&one, rng)]));
     }
     if field.is_map() {
         let entry = field.kind();
         let entry = entry.as_message()?;
-        let value = single(&entry.map_entry_value_field().kind(), field.name(), chance)?;
-        let keys = (0..repeats(&value, chance)).map(|number| match entry.map_entry_key_field().kind() {
+        let value = single(&entry.map_entry_value_field().kind(), field.name(), rng)?;
+        let keys = (0..repeats(&value, rng)).map(|number| match entry.map_entry_key_field().kind() {
             Kind::String => MapKey::String(format!("key-{number}")),
             kind => MapKey::default_value(&kind),
         });
         return Some(Value::Map(keys.map(|key| (key, value.clone())).collect()));
     }
-    single(&field.kind(), field.name(), chance)
+    single(&field.kind(), field.name(), rng)
 }
 
-fn repeats(one: &Value, chance: &mut Chance) -> usize {
+fn repeats(one: &Value, rng: &mut Rng) -> usize {
     let bytes = match one {
         Value::Message(message) => message.encoded_len(),
         Value::String(text) => text.len(),
         Value::Bytes(bytes) => bytes.len(),
         _ => 8,
     };
-    (*pick(&REPEATS, chance)).min(REQUEST_BYTES_MAX / 2 / (bytes + 16)).max(1)
+    (*pick(&REPEATS, rng)).min(REQUEST_BYTES_MAX / 2 / (bytes + 16)).max(1)
 }
 
-fn single(kind: &Kind, name: &str, chance: &mut Chance) -> Option<Value> {
+fn single(kind: &Kind, name: &str, rng: &mut Rng) -> Option<Value> {
     Some(match kind {
         Kind::Message(of) => {
             let mut message = DynamicMessage::new(of.clone());
             match of.full_name() {
                 "google.protobuf.Duration" | "google.protobuf.Timestamp" => {
-                    message.set_field_by_name("seconds", Value::I64(*pick(&SECONDS, chance)));
-                    message.set_field_by_name("nanos", Value::I32(*pick(&NANOS, chance)));
+                    message.set_field_by_name("seconds", Value::I64(*pick(&SECONDS, rng)));
+                    message.set_field_by_name("nanos", Value::I32(*pick(&NANOS, rng)));
                 }
-                _ if chance.below(2) == 0 => return None,
+                _ if rng.below(2) == 0 => return None,
                 _ => {}
             }
             Value::Message(message)
         }
         Kind::String => {
-            let piece = *pick(&["a", "ü", "\0", "/", "{}", "🦀", "%s", "'", "\u{202e}"], chance);
-            Value::String(piece.repeat(pick(&TEXT_BYTES, chance) / piece.len()))
+            let piece = *pick(&["a", "ü", "\0", "/", "{}", "🦀", "%s", "'", "\u{202e}"], rng);
+            Value::String(piece.repeat(pick(&TEXT_BYTES, rng) / piece.len()))
         }
         Kind::Bytes if name == "timezone_data" => Value::Bytes(OLD_ZONE.into()),
         Kind::Bytes => {
-            let byte = *pick(&[0x00, 0x22, 0x5b, 0xc3, 0xff], chance);
-            Value::Bytes(vec![byte; *pick(&TEXT_BYTES, chance)].into())
+            let byte = *pick(&[0x00, 0x22, 0x5b, 0xc3, 0xff], rng);
+            Value::Bytes(vec![byte; *pick(&TEXT_BYTES, rng)].into())
         }
         Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
-            Value::I64(*pick(&[i64::MIN, i64::MIN + 1, -1, 0, 1, 1 << 31, 1 << 53, i64::MAX], chance))
+            Value::I64(*pick(&[i64::MIN, i64::MIN + 1, -1, 0, 1, 1 << 31, 1 << 53, i64::MAX], rng))
         }
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
-            Value::I32(*pick(&[i32::MIN, -1, 0, 1, 59, 60, 1000, 65_536, i32::MAX], chance))
+            Value::I32(*pick(&[i32::MIN, -1, 0, 1, 59, 60, 1000, 65_536, i32::MAX], rng))
         }
-        Kind::Uint64 | Kind::Fixed64 => Value::U64(*pick(&[0, 1, u64::MAX], chance)),
-        Kind::Uint32 | Kind::Fixed32 => Value::U32(*pick(&[0, 1, u32::MAX], chance)),
+        Kind::Uint64 | Kind::Fixed64 => Value::U64(*pick(&[0, 1, u64::MAX], rng)),
+        Kind::Uint32 | Kind::Fixed32 => Value::U32(*pick(&[0, 1, u32::MAX], rng)),
         Kind::Float => Value::F32(*pick(
             &[f32::NAN, f32::INFINITY, f32::NEG_INFINITY, -1.0, -0.0, 1e-40, 0.5, 100.0, f32::MAX],
-            chance,
+            rng,
         )),
         Kind::Double => Value::F64(*pick(
             &[f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -1.0, -0.0, 1e-310, 1.0, 1e9, f64::MAX],
-            chance,
+            rng,
         )),
-        Kind::Bool => Value::Bool(chance.below(2) == 0),
+        Kind::Bool => Value::Bool(rng.below(2) == 0),
         Kind::Enum(of) => {
             let known: Vec<i32> = of.values().map(|value| value.number()).collect();
-            match chance.below(3) {
-                0 => Value::EnumNumber(*pick(&[i32::MIN, -1, 99, i32::MAX], chance)),
-                _ => Value::EnumNumber(*pick(&known, chance)),
+            match rng.below(3) {
+                0 => Value::EnumNumber(*pick(&[i32::MIN, -1, 99, i32::MAX], rng)),
+                _ => Value::EnumNumber(*pick(&known, rng)),
             }
         }
     })
 }
 
 /// Puts a message that can contain itself into itself, many times. False: there is no place for one.
-fn nest(message: &mut DynamicMessage, chance: &mut Chance) -> bool {
+fn nest(message: &mut DynamicMessage, rng: &mut Rng) -> bool {
     let mut places = 0;
     let mut chosen = None;
     visit(message, &mut |_, _| {
         places += 1;
-        if chance.below(places) == 0 {
+        if rng.below(places) == 0 {
             chosen = Some(places);
         }
     });
     let Some(chosen) = chosen else { return false };
-    let levels = match chance.below(4) {
-        0 => *pick(&LEVELS_BEYOND, chance),
-        _ => LEVELS_AROUND_LIMIT.0 + chance.below(LEVELS_AROUND_LIMIT.1),
+    let levels = match rng.below(4) {
+        0 => *pick(&LEVELS_BEYOND, rng),
+        _ => LEVELS_AROUND_LIMIT.0 + rng.below(LEVELS_AROUND_LIMIT.1),
     };
     let mut place = 0;
     visit(message, &mut |message, field| {
@@ -270,12 +269,12 @@ mod tests {
 
     #[test]
     fn a_failure_of_a_worker_is_nested_to_the_limit() {
-        let (methods, mut chance, mut known) = (method::all().unwrap(), Chance::new(7), Known::default());
+        let (methods, mut rng, mut known) = (method::all().unwrap(), Rng::new(7), Known::default());
         let method = methods.iter().find(|method| method.name == "RespondActivityTaskFailed").unwrap();
         let mut seen = std::collections::BTreeSet::new();
         for number in 0..2000 {
-            let mut request = Maker::new(&mut chance, &mut known, number).request(method);
-            some(&mut request, &mut chance);
+            let mut request = Maker::new(&mut rng, &mut known, number).request(method);
+            some(&mut request, &mut rng);
             seen.insert(levels(&request));
         }
         assert!((95..=101).all(|levels| seen.contains(&levels)), "{seen:?}");
@@ -285,12 +284,12 @@ mod tests {
     fn the_same_seed_makes_the_same_requests() {
         let methods = method::all().unwrap();
         let requests = || {
-            let (mut chance, mut known) = (Chance::new(3), Known::default());
+            let (mut rng, mut known) = (Rng::new(3), Known::default());
             let mut names = Vec::new();
             for number in 0..200 {
-                let method = method::any(&methods, &mut chance);
-                let mut request = Maker::new(&mut chance, &mut known, number).request(method);
-                some(&mut request, &mut chance);
+                let method = method::any(&methods, &mut rng);
+                let mut request = Maker::new(&mut rng, &mut known, number).request(method);
+                some(&mut request, &mut rng);
                 names.push((method.name.clone(), request.fields().count()));
             }
             names

@@ -17,7 +17,7 @@ use crate::{
     api::{Answer, Api, CALL_TIMEOUT, NAMESPACE, duration, execution, marked, payloads, with_deadline},
     program::{Program, signal_value},
     record::{Kind, Outcome, Recorder},
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 /// A write is repeated until it is acknowledged; a cluster that takes longer than this is broken.
@@ -49,10 +49,10 @@ impl Clients {
         for number in 0..count {
             let (api, recorder, stopping) = (api.clone(), recorder.clone(), stopping.clone());
             let name = format!("{prefix}workflow");
-            let mut chance = Chance::new(seed + number as u64);
+            let mut rng = Rng::new(seed + number as u64);
             tasks.spawn(async move {
                 while !*stopping.borrow() {
-                    one_workflow(&api, &recorder, unique(&name), number, &mut chance).await;
+                    one_workflow(&api, &recorder, unique(&name), number, &mut rng).await;
                     tokio::time::sleep(pause).await;
                 }
             });
@@ -67,23 +67,17 @@ impl Clients {
     }
 }
 
-async fn one_workflow(
-    api: &Api,
-    recorder: &Recorder,
-    workflow_id: String,
-    client: usize,
-    chance: &mut Chance,
-) {
-    let impatient = chance.below(IMPATIENT_ONE_IN) == 0;
-    let program = Program::random(chance, !impatient);
-    let patience = if impatient { Duration::ZERO } else { PERSIST };
-    start(api, recorder, client, &workflow_id, &program, patience).await;
+async fn one_workflow(api: &Api, recorder: &Recorder, workflow_id: String, client: usize, rng: &mut Rng) {
+    let impatient = rng.below(IMPATIENT_ONE_IN) == 0;
+    let program = Program::random(rng, !impatient);
+    let timeout = if impatient { Duration::ZERO } else { PERSIST };
+    start(api, recorder, client, &workflow_id, &program, timeout).await;
     for index in 0..program.signals() {
         // Signals come through another node than the start did, so that what one node acknowledged must
         // be known to the next.
         let node = client + 1 + index as usize;
         signal(api, recorder, node, &workflow_id, index, PERSIST).await;
-        tokio::time::sleep(Duration::from_millis(chance.below(80))).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(80))).await;
     }
 }
 
@@ -94,10 +88,10 @@ pub async fn start(
     node: usize,
     workflow_id: &str,
     program: &Program,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<String> {
     let request = start_request(workflow_id, program, &unique("start"));
-    started(api, recorder, node, program, request, patience).await
+    started(api, recorder, node, program, request, timeout).await
 }
 
 /// Starts a workflow on a queue of which nobody takes anything, so that nothing happens to it but what the
@@ -107,12 +101,12 @@ pub async fn start_unattended(
     recorder: &Recorder,
     node: usize,
     workflow_id: &str,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<String> {
     let program = Program { steps: Vec::new() };
     let mut request = start_request(workflow_id, &program, &unique("start"));
     request.task_queue = Some(TaskQueue { name: "unattended".into(), ..Default::default() });
-    started(api, recorder, node, &program, request, patience).await
+    started(api, recorder, node, &program, request, timeout).await
 }
 
 async fn started(
@@ -121,12 +115,12 @@ async fn started(
     node: usize,
     program: &Program,
     request: StartWorkflowExecutionRequest,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<String> {
     let kind = Kind::Start { program: program.clone() };
     let under_way = recorder.invoke(&request.workflow_id, kind, &request.request_id);
     let answer = api
-        .persist(node, Instant::now() + patience, |mut client| {
+        .persist(node, Instant::now() + timeout, |mut client| {
             let request = with_deadline(request.clone(), CALL_TIMEOUT);
             async move { client.start_workflow_execution(request).await }
         })
@@ -169,13 +163,13 @@ pub async fn signal(
     node: usize,
     workflow_id: &str,
     index: u64,
-    patience: Duration,
+    timeout: Duration,
 ) -> bool {
     let mark = unique("signal");
     let request = signal_request(workflow_id, index, &mark);
     let under_way = recorder.invoke(workflow_id, Kind::Signal, &mark);
     let answer = api
-        .persist(node, Instant::now() + patience, |mut client| {
+        .persist(node, Instant::now() + timeout, |mut client| {
             let request = with_deadline(request.clone(), CALL_TIMEOUT);
             async move { client.signal_workflow_execution(request).await }
         })
@@ -201,8 +195,8 @@ pub fn signal_request(workflow_id: &str, index: u64, mark: &str) -> SignalWorkfl
 pub(super) fn outcome<T>(answer: Answer<T>, run_id: impl FnOnce(T) -> String) -> Outcome {
     match answer {
         Answer::Done(value) => Outcome::Acknowledged { run_id: run_id(value) },
-        Answer::Refused(status) => {
-            Outcome::Refused { why: format!("{:?}: {}", status.code(), status.message()) }
+        Answer::Rejected(status) => {
+            Outcome::Rejected { why: format!("{:?}: {}", status.code(), status.message()) }
         }
         Answer::Unknown(..) => Outcome::Unknown,
     }

@@ -30,7 +30,7 @@ use crate::{
     api::{Api, CALL_TIMEOUT, NAMESPACE, limited, marked, payloads, with_deadline},
     program::{activity_index, activity_value, program_of},
     record::{Kind, Recorder},
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 /// Long enough to be a long poll, short enough that a worker moves on from a node that is gone.
@@ -103,7 +103,7 @@ impl Workers {
             let (api, recorder, version) = (api.clone(), recorder.clone(), version.clone());
             let worker = Worker { api, recorder, home: number, queue: queue.into(), version, decide };
             tasks.spawn(worker.clone().poll_workflow_tasks());
-            tasks.spawn(worker.poll_activities(Chance::new(seed + number as u64)));
+            tasks.spawn(worker.poll_activities(Rng::new(seed + number as u64)));
         }
         Self { tasks }
     }
@@ -234,7 +234,7 @@ impl Worker {
         let _ = limited(CALL_TIMEOUT, self.api.node(node).respond_query_task_completed(request)).await;
     }
 
-    async fn poll_activities(self, mut chance: Chance) {
+    async fn poll_activities(self, mut rng: Rng) {
         let mut node = self.home;
         loop {
             let mut client = self.api.node(node);
@@ -247,7 +247,7 @@ impl Worker {
             };
             let poll = client.poll_activity_task_queue(with_deadline(request, POLL_TIMEOUT));
             match limited(POLL_TIMEOUT, poll).await {
-                Ok(_) if chance.below(FORGET_ONE_IN) == 0 => {}
+                Ok(_) if rng.below(FORGET_ONE_IN) == 0 => {}
                 Ok(task) => self.activity(node, task.into_inner()).await,
                 Err(status) => {
                     self.api.note(&status);
@@ -292,7 +292,7 @@ impl Worker {
             namespace: NAMESPACE.into(),
             ..Default::default()
         };
-        // A failure that is not heard becomes a time-out.
+        // A failure that is not heard becomes a timeout.
         let _ = limited(CALL_TIMEOUT, self.api.node(node).respond_activity_task_failed(request)).await;
     }
 }

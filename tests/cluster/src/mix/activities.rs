@@ -26,7 +26,7 @@ use crate::{
     api::{Answer, NAMESPACE, duration, execution, number},
     load::STUBBORN,
     program::{activity_id, activity_value, complete, schedule_activity},
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 const TYPE: &str = "stubborn";
@@ -68,23 +68,19 @@ impl Feature for Activities {
         if (results.len() as u64) < count { Vec::new() } else { vec![complete(results.values().sum())] }
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let count = 1 + chance.below(3);
+            let count = 1 + rng.below(3);
             let id = client.id();
             client.start(TYPE, &id, &count.to_string()).await?;
-            for _ in 0..1 + chance.below(4) {
-                let activity = Activity { client, workflow_id: &id, id: activity_id(chance.below(count)) };
-                match chance.below(3) {
+            for _ in 0..1 + rng.below(4) {
+                let activity = Activity { client, workflow_id: &id, id: activity_id(rng.below(count)) };
+                match rng.below(3) {
                     0 => activity.pause_a_while().await?,
                     1 => activity.reset().await?,
                     _ => activity.change().await?,
                 }
-                tokio::time::sleep(Duration::from_millis(chance.below(300))).await;
+                tokio::time::sleep(Duration::from_millis(rng.below(300))).await;
             }
             Ok(vec![Expected::new(&id, (0..count).map(activity_value).sum())])
         })
@@ -177,11 +173,11 @@ impl Activity<'_> {
     fn is_there<T: std::fmt::Debug>(&self, what: &str, answer: Answer<T>) -> Result<bool> {
         match answer {
             Answer::Done(_) => Ok(true),
-            Answer::Refused(status) if status.code() == tonic::Code::NotFound => Ok(false),
-            // So is a refusal after silence.
+            Answer::Rejected(status) if status.code() == tonic::Code::NotFound => Ok(false),
+            // So is a rejection after silence.
             Answer::Unknown(..) => Ok(false),
-            Answer::Refused(status) => {
-                bail!("{what} of {} of {} was refused: {status}", self.id, self.workflow_id)
+            Answer::Rejected(status) => {
+                bail!("{what} of {} of {} was rejected: {status}", self.id, self.workflow_id)
             }
         }
     }

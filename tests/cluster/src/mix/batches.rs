@@ -31,7 +31,7 @@ use super::{
 use crate::{
     api::{Answer, NAMESPACE, marked},
     program::{Program, Step, command, signal_value},
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 /// Waits until it is cancelled.
@@ -79,17 +79,13 @@ impl Feature for Batches {
         if is_cancelled { vec![cancel()] } else { Vec::new() }
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let kind = [Kind::Signal, Kind::Cancel, Kind::Terminate, Kind::Reset][chance.below(4) as usize];
+            let kind = [Kind::Signal, Kind::Cancel, Kind::Terminate, Kind::Reset][rng.below(4) as usize];
             let group = client.id();
             let mut members = Vec::new();
-            for number in 0..2 + chance.below(5) {
-                members.push(Member::start(client, kind, &format!("{group}-{number}"), chance).await?);
+            for number in 0..2 + rng.below(5) {
+                members.push(Member::start(client, kind, &format!("{group}-{number}"), rng).await?);
             }
             for member in &members {
                 resets::point(client, &member.id, &member.run_id, 0).await?;
@@ -100,14 +96,14 @@ impl Feature for Batches {
                 job_id: group.clone(),
                 reason: "the mix".into(),
                 max_operations_per_second: OPERATIONS_PER_SECOND,
-                operation: Some(kind.operation(&mark, chance)),
+                operation: Some(kind.operation(&mark, rng)),
                 ..Default::default()
             };
-            if chance.below(2) == 0 {
+            if rng.below(2) == 0 {
                 request.target_executions = members.iter().map(Member::target).collect();
             } else {
                 // Those that were terminated are not among the running ones any more.
-                let and = if chance.below(2) == 0 { " AND ExecutionStatus = 'Running'" } else { "" };
+                let and = if rng.below(2) == 0 { " AND ExecutionStatus = 'Running'" } else { "" };
                 request.visibility_query = format!("WorkflowId STARTS_WITH '{group}-'{and}");
                 wait_listed(client, &request.visibility_query, members.len()).await?;
             }
@@ -127,7 +123,7 @@ impl Feature for Batches {
 }
 
 impl Kind {
-    fn operation(self, mark: &str, chance: &mut Chance) -> Operation {
+    fn operation(self, mark: &str, rng: &mut Rng) -> Operation {
         let identity = "client".to_owned();
         match self {
             Kind::Signal => Operation::SignalOperation(BatchOperationSignal {
@@ -141,7 +137,7 @@ impl Kind {
                 Operation::TerminationOperation(BatchOperationTermination { identity, ..Default::default() })
             }
             Kind::Reset => {
-                let target = if chance.below(2) == 0 {
+                let target = if rng.below(2) == 0 {
                     Target::FirstWorkflowTask(())
                 } else {
                     Target::LastWorkflowTask(())
@@ -155,9 +151,9 @@ impl Kind {
 }
 
 impl Member {
-    async fn start(client: &Client, kind: Kind, id: &str, chance: &mut Chance) -> Result<Self> {
+    async fn start(client: &Client, kind: Kind, id: &str, rng: &mut Rng) -> Result<Self> {
         let program = matches!(kind, Kind::Reset).then(|| {
-            let mut program = Program::random(chance, true);
+            let mut program = Program::random(rng, true);
             // It is open until the batch is over.
             program.steps.push(Step::Signals(1));
             program

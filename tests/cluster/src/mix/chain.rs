@@ -17,7 +17,7 @@ use super::{
 use crate::{
     api::{duration, payloads},
     program::{command, complete, signal_value},
-    unique::Chance,
+    unique::Rng,
 };
 
 const TYPE: &str = "chain";
@@ -50,13 +50,9 @@ impl Feature for Chain {
         }
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let signals = 5 + chance.below(8);
+            let signals = 5 + rng.below(8);
             let id = client.id();
             client.start(TYPE, &id, &format!("{signals} 0")).await?;
             let mut expected = Expected::new(&id, (0..signals).map(signal_value).sum());

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     api::{duration, number, payloads},
     program::{Program, command, complete},
-    unique::Chance,
+    unique::Rng,
 };
 
 const TYPE: &str = "parent";
@@ -57,14 +57,9 @@ impl Feature for Children {
         if results.len() < programs.len() { Vec::new() } else { vec![complete(results.values().sum())] }
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let programs: Vec<Program> =
-                (0..1 + chance.below(4)).map(|_| Program::random(chance, false)).collect();
+            let programs: Vec<Program> = (0..1 + rng.below(4)).map(|_| Program::random(rng, false)).collect();
             let id = client.id();
             let words: Vec<String> = programs.iter().map(Program::to_string).collect();
             client.start(TYPE, &id, &words.join(",")).await?;

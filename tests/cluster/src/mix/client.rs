@@ -112,8 +112,8 @@ impl Client {
         self.acknowledged("the creation of an endpoint", answer).map(|_| ())
     }
 
-    /// Repeats a call, on one node after the other, until it is acknowledged. A refusal is a fault: nothing
-    /// in the mix asks for what may be refused, and a repetition is answered as the first call was.
+    /// Repeats a call, on one node after the other, until it is acknowledged. A rejection is a fault: nothing
+    /// in the mix asks for what may be rejected, and a repetition is answered as the first call was.
     pub async fn write<M, T, F, Called>(&self, what: &str, message: &M, call: F) -> Result<T>
     where
         M: Clone,
@@ -123,7 +123,7 @@ impl Client {
         self.acknowledged(what, self.call(message, call).await)
     }
 
-    /// The same for what may be refused.
+    /// The same for what may be rejected.
     pub async fn call<M, T, F, Called>(&self, message: &M, call: F) -> Answer<T>
     where
         M: Clone,
@@ -152,7 +152,7 @@ impl Client {
     fn acknowledged<T>(&self, what: &str, answer: Answer<T>) -> Result<T> {
         match answer {
             Answer::Done(response) => Ok(response),
-            Answer::Refused(status) => bail!("{what} was refused: {status}"),
+            Answer::Rejected(status) => bail!("{what} was rejected: {status}"),
             Answer::Unknown(tries, status) => {
                 let errors = self.api.errors();
                 bail!(

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     api::{execution, payloads},
     program::{command, complete, signal_value},
-    unique::Chance,
+    unique::Rng,
 };
 
 const SENDER: &str = "sender";
@@ -41,13 +41,9 @@ impl Feature for External {
         if told.workflow_type == SENDER { send(told) } else { collect(told) }
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let count = 1 + chance.below(6);
+            let count = 1 + rng.below(6);
             let (collector, sender) = (client.id(), client.id());
             client.start(COLLECTOR, &collector, &count.to_string()).await?;
             client.start(SENDER, &sender, &format!("{collector} {count}")).await?;

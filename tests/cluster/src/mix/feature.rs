@@ -12,7 +12,7 @@ use super::client::Client;
 pub use crate::load::Answer;
 use crate::{
     api::{number, text},
-    unique::Chance,
+    unique::Rng,
 };
 
 /// One file, one subject.
@@ -40,11 +40,7 @@ pub trait Feature: Sync {
     }
 
     /// Plays one round, and tells what must have become of it in the end.
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>>;
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>>;
 }
 
 /// A workflow, and what was known of it beforehand.

@@ -29,7 +29,7 @@ use crate::{
     api::{NAMESPACE, duration, number, payloads, text},
     load::NexusHandler,
     program::{Program, command, complete},
-    unique::Chance,
+    unique::Rng,
 };
 
 const TYPE: &str = "caller";
@@ -68,14 +68,9 @@ impl Feature for Nexus {
         if results.len() < programs.len() { Vec::new() } else { vec![complete(results.values().sum())] }
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let programs: Vec<Program> =
-                (0..1 + chance.below(3)).map(|_| Program::random(chance, false)).collect();
+            let programs: Vec<Program> = (0..1 + rng.below(3)).map(|_| Program::random(rng, false)).collect();
             let id = client.id();
             create_endpoint(client, &id).await?;
             let words: Vec<String> =

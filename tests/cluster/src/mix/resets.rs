@@ -20,7 +20,7 @@ use super::{
 use crate::{
     api::{NAMESPACE, execution},
     program::{Program, Progress, complete, signal_value},
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 const TYPE: &str = "rewound";
@@ -54,17 +54,13 @@ impl Feature for Resets {
         answer
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let program = Program::random(chance, true);
-            let updates = chance.below(4);
+            let program = Program::random(rng, true);
+            let updates = rng.below(4);
             let id = client.id();
             let first = client.start(TYPE, &id, &format!("{updates} {program}")).await?;
-            let plan: Vec<Planned> = (0..1 + chance.below(3)).map(|_| Planned::random(chance)).collect();
+            let plan: Vec<Planned> = (0..1 + rng.below(3)).map(|_| Planned::random(rng)).collect();
             let (signals, (), resets) = tokio::try_join!(
                 send_signals(client, &id, program.signals()),
                 send_updates(client, &id, updates),
@@ -83,8 +79,8 @@ struct Planned {
 }
 
 impl Planned {
-    fn random(chance: &mut Chance) -> Self {
-        Self { after: Duration::from_millis(chance.below(900)), task: chance.below(1 << 16) as usize }
+    fn random(rng: &mut Rng) -> Self {
+        Self { after: Duration::from_millis(rng.below(900)), task: rng.below(1 << 16) as usize }
     }
 }
 

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     api::{NAMESPACE, duration, payloads},
     program::Program,
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 const EVERY: Duration = Duration::from_secs(1);
@@ -38,14 +38,10 @@ impl Feature for Schedule {
         "schedule"
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let program = Program::random(chance, false);
-            let actions = 1 + chance.below(3) as i64;
+            let program = Program::random(rng, false);
+            let actions = 1 + rng.below(3) as i64;
             let id = client.id();
             create(client, &id, &program, actions).await?;
             let deadline = Instant::now() + PERSIST;

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     api::{NAMESPACE, duration, mark, number},
     program::{activity_id, activity_value},
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,13 +30,9 @@ impl Feature for Standalone {
         "standalone"
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let index = chance.below(1 << 40);
+            let index = rng.below(1 << 40);
             let id = activity_id(index);
             start(client, &id).await?;
             let first = outcome(client, &id).await?;

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     program::{Program, signal_value},
-    unique::Chance,
+    unique::Rng,
 };
 
 /// Workflows of this type run the program that is their input; others start them as well.
@@ -34,13 +34,9 @@ impl Feature for Steps {
             .map_or_else(|_| Vec::new(), |program| program.decide(told.events, QUEUE))
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let program = Program::random(chance, true);
+            let program = Program::random(rng, true);
             let id = client.id();
             client.start(TYPE, &id, &program.to_string()).await?;
             let mut expected = Expected::new(&id, program.result());

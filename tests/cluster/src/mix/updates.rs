@@ -26,7 +26,7 @@ use crate::{
     api::{self, Answer as ApiAnswer, NAMESPACE, execution, number, payloads},
     messages::{acceptance, rejection, response},
     program::{command, complete, signal_value},
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 
 const TYPE: &str = "ledger";
@@ -57,17 +57,13 @@ impl Feature for Updates {
         answer
     }
 
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
-            let count = 1 + chance.below(6);
+            let count = 1 + rng.below(6);
             let id = client.id();
             client.start(TYPE, &id, &count.to_string()).await?;
             for index in 0..count {
-                if chance.below(UNWANTED_ONE_IN) == 0 {
+                if rng.below(UNWANTED_ONE_IN) == 0 {
                     let outcome = update(client, &id, UNWANTED, signal_value(index)).await?;
                     ensure!(
                         matches!(outcome.value, Some(Value::Failure(_))),

@@ -28,7 +28,7 @@ use crate::{
     load::Workers,
     program::{Program, Step, signal_value},
     record::Recorder,
-    unique::Chance,
+    unique::Rng,
 };
 
 const PINNED: &str = "pinned";
@@ -75,20 +75,16 @@ impl Feature for Versions {
     }
 
     /// Each round has a deployment of its own, and a queue that is named like it.
-    fn round<'a>(
-        &'a self,
-        client: &'a Client,
-        chance: &'a mut Chance,
-    ) -> BoxFuture<'a, Result<Vec<Expected>>> {
+    fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
             let deployment = client.id();
             let old = workers(client, &deployment, OLD);
             wait_polled(client, &deployment, OLD).await?;
             set_current(client, &deployment, OLD).await?;
             let mut waiting = Vec::new();
-            for _ in 0..1 + chance.below(3) {
+            for _ in 0..1 + rng.below(3) {
                 for workflow_type in [PINNED, MOVING] {
-                    waiting.push(Waiting::start(client, &deployment, workflow_type, chance).await?);
+                    waiting.push(Waiting::start(client, &deployment, workflow_type, rng).await?);
                 }
             }
             for workflow in &waiting {
@@ -96,7 +92,7 @@ impl Feature for Versions {
             }
             let new = workers(client, &deployment, NEW);
             wait_polled(client, &deployment, NEW).await?;
-            let ramps = chance.below(2) == 0;
+            let ramps = rng.below(2) == 0;
             if ramps {
                 set_ramping(client, &deployment, NEW).await?;
             } else {
@@ -104,7 +100,7 @@ impl Feature for Versions {
             }
             let mut young = Vec::new();
             for workflow_type in [PINNED, MOVING] {
-                young.push(Waiting::start(client, &deployment, workflow_type, chance).await?);
+                young.push(Waiting::start(client, &deployment, workflow_type, rng).await?);
             }
             let mut expected = Vec::new();
             for workflow in young {
@@ -135,14 +131,9 @@ impl Feature for Versions {
 }
 
 impl Waiting {
-    async fn start(
-        client: &Client,
-        queue: &str,
-        workflow_type: &'static str,
-        chance: &mut Chance,
-    ) -> Result<Self> {
-        let mut program = Program { steps: vec![Step::Activities(1 + chance.below(2)), Step::Signals(1)] };
-        program.steps.extend(Program::random(chance, false).steps);
+    async fn start(client: &Client, queue: &str, workflow_type: &'static str, rng: &mut Rng) -> Result<Self> {
+        let mut program = Program { steps: vec![Step::Activities(1 + rng.below(2)), Step::Signals(1)] };
+        program.steps.extend(Program::random(rng, false).steps);
         let id = client.id();
         let queue = TaskQueue { name: queue.into(), ..Default::default() };
         client.start_on(queue, workflow_type, &id, &program.to_string()).await?;

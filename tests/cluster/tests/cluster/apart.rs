@@ -17,7 +17,7 @@ use everlog_proto::api::{
 };
 use tonic::Code;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_workflow_is_set_apart_released_and_removed() -> Result<()> {
@@ -28,8 +28,8 @@ async fn a_workflow_is_set_apart_released_and_removed() -> Result<()> {
 
     let listed = run(&cluster, &["apart", "set", "--workflow", "broken"]).await?;
     ensure!(listed.contains("workflow \"broken\""), "{listed}");
-    let refused = signal(&api, "broken").await;
-    ensure!(refused == Err(Code::FailedPrecondition), "{refused:?}");
+    let rejected = signal(&api, "broken").await;
+    ensure!(rejected == Err(Code::FailedPrecondition), "{rejected:?}");
     ensure!(signal(&api, "sound").await.is_ok(), "the other one goes on");
     compare_replicas(&cluster).await?;
 
@@ -41,7 +41,7 @@ async fn a_workflow_is_set_apart_released_and_removed() -> Result<()> {
     ensure!(listed.contains("workflow \"broken\""), "{listed}");
     ensure!(listed.contains("shard 0: no leader answers"), "{listed}");
     let released = run(&cluster, &["apart", "release", "--workflow", "sound"]).await;
-    admin::refused(released, "is not known to be set apart")?;
+    admin::rejected(released, "is not known to be set apart")?;
 
     // Also after a start of all nodes.
     cluster.node(1).kill();
@@ -49,8 +49,8 @@ async fn a_workflow_is_set_apart_released_and_removed() -> Result<()> {
         cluster.node(node).start()?;
     }
     cluster.wait_ready().await?;
-    let refused = signal(&api, "broken").await;
-    ensure!(refused == Err(Code::FailedPrecondition), "{refused:?}");
+    let rejected = signal(&api, "broken").await;
+    ensure!(rejected == Err(Code::FailedPrecondition), "{rejected:?}");
 
     run(&cluster, &["apart", "release", "--workflow", "broken"]).await?;
     ensure!(signal(&api, "broken").await.is_ok(), "it goes on");
@@ -74,7 +74,7 @@ async fn start(api: &Api, id: &str) -> Result<()> {
         request_id: format!("start-{id}"),
         ..Default::default()
     };
-    let answer = api.persist(0, Instant::now() + PATIENCE, |mut client| {
+    let answer = api.persist(0, Instant::now() + TIMEOUT, |mut client| {
         let request = request.clone();
         async move { client.start_workflow_execution(request).await }
     });
@@ -84,7 +84,7 @@ async fn start(api: &Api, id: &str) -> Result<()> {
     }
 }
 
-/// What a signal is refused with, if it is.
+/// What a signal is rejected with, if it is.
 async fn signal(api: &Api, id: &str) -> Result<(), Code> {
     let request = SignalWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
@@ -92,12 +92,12 @@ async fn signal(api: &Api, id: &str) -> Result<(), Code> {
         signal_name: "hello".into(),
         ..Default::default()
     };
-    let answer = api.persist(0, Instant::now() + PATIENCE, |mut client| {
+    let answer = api.persist(0, Instant::now() + TIMEOUT, |mut client| {
         let request = request.clone();
         async move { client.signal_workflow_execution(request).await }
     });
     match answer.await {
         Answer::Done(_) => Ok(()),
-        Answer::Refused(status) | Answer::Unknown(_, status) => Err(status.code()),
+        Answer::Rejected(status) | Answer::Unknown(_, status) => Err(status.code()),
     }
 }

@@ -14,7 +14,7 @@ use everlog_cluster_tests::{
     api::Api,
     cluster::{
         Cluster,
-        admin::{self, back_up, everlog, grow, refused, restore},
+        admin::{self, back_up, everlog, grow, rejected, restore},
     },
     mix::{Mix, SETTINGS, client::Client, verdict::list},
 };
@@ -23,7 +23,7 @@ use tokio::{task::JoinSet, time::sleep};
 const CHAINS: usize = 4;
 const BACKUPS: usize = 3;
 const A_WHILE: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts workflows one after the other, all over the shards: each is the cause of the next one.
 async fn chain(api: Api, number: usize, acknowledged: Arc<AtomicUsize>) -> Result<()> {
@@ -49,10 +49,10 @@ async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
     for through in 1..=BACKUPS {
         sleep(A_WHILE).await;
         let before = acknowledged.each_ref().map(|count| count.load(Ordering::SeqCst));
-        let folder = cluster.node(1).folder.join("backups");
-        let said = back_up(&cluster, through, &folder).await?;
+        let dir = cluster.node(1).dir.join("backups");
+        let said = back_up(&cluster, through, &dir).await?;
         ensure!(said.contains("further entries") == (through > 1), "{said}");
-        backups.push((folder.join(said.split(' ').next().unwrap_or_default()), before));
+        backups.push((dir.join(said.split(' ').next().unwrap_or_default()), before));
     }
     ensure!(chains.try_join_next().is_none(), "a client has given up");
     chains.shutdown().await;
@@ -67,7 +67,7 @@ async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
         }
     }
     fs::remove_file(&backups[1].0)?;
-    refused(everlog(&["backup", "verify", &backups[2].0.to_string_lossy()]).await, "builds on")?;
+    rejected(everlog(&["backup", "verify", &backups[2].0.to_string_lossy()]).await, "builds on")?;
     cluster.passed()
 }
 
@@ -75,13 +75,13 @@ async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
 async fn all_features_go_on_from_a_backup() -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     let mix = Mix::start(&cluster.api()?);
-    let folder = cluster.node(1).folder.join("backups");
+    let dir = cluster.node(1).dir.join("backups");
     sleep(2 * A_WHILE).await;
-    back_up(&cluster, 3, &folder).await?;
+    back_up(&cluster, 3, &dir).await?;
     sleep(std::env::var("EVERLOG_BACKUP_SECONDS").map_or(Ok(2), |it| it.parse())? * A_WHILE).await;
     mix.conclude_after(async {
-        println!("{}", back_up(&cluster, 2, &folder).await?);
-        restore(&mut cluster, &folder).await?;
+        println!("{}", back_up(&cluster, 2, &dir).await?);
+        restore(&mut cluster, &dir).await?;
         let more = [2, 3, cluster.add_machine(&SETTINGS)?, cluster.add_machine(&SETTINGS)?];
         grow(&mut cluster, &more).await
     })
@@ -91,7 +91,7 @@ async fn all_features_go_on_from_a_backup() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_goes_on_without_the_majority() -> Result<()> {
+async fn a_survivor_goes_on_without_the_quorum() -> Result<()> {
     let mut cluster = Cluster::start_with(&["raft.shards=4"]).await?;
     // From now on every acknowledged write is in the survivor's log, though it may not know that it is committed.
     cluster.node(3).kill();
@@ -101,11 +101,11 @@ async fn a_survivor_goes_on_without_the_majority() -> Result<()> {
     }
     let config = format!("--config={}", cluster.node(1).config_file().display());
     let recover = ["cluster", "recover", &config, "--confirm"];
-    refused(everlog(&recover).await, "in use")?;
+    rejected(everlog(&recover).await, "in use")?;
     cluster.node(1).kill();
-    refused(everlog(&recover).await, "other nodes still run: 2")?;
+    rejected(everlog(&recover).await, "other nodes still run: 2")?;
     cluster.node(2).kill();
-    refused(everlog(&recover[..3]).await, "nothing was changed")?;
+    rejected(everlog(&recover[..3]).await, "nothing was changed")?;
     everlog(&recover).await?;
     for id in [2, 3] {
         fs::remove_dir_all(cluster.node(id).data_dir())?;
@@ -121,8 +121,8 @@ async fn a_survivor_goes_on_without_the_majority() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scheduled_backups_replace_older_ones() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let setting = format!("backup.target='{}'", folder.path().display());
+    let dir = tempfile::tempdir()?;
+    let setting = format!("backup.target='{}'", dir.path().display());
     let cluster = Cluster::start_with(&[
         "raft.shards=2",
         &setting,
@@ -133,19 +133,19 @@ async fn scheduled_backups_replace_older_ones() -> Result<()> {
     .await?;
     let (began, mut seen) = (Instant::now(), std::collections::BTreeSet::new());
     loop {
-        let files = fs::read_dir(folder.path())?.flatten().map(|file| file.path());
+        let files = fs::read_dir(dir.path())?.flatten().map(|file| file.path());
         let whole: Vec<_> = files.filter(|file| file.extension().is_some_and(|it| it == "backup")).collect();
         seen.extend(whole.clone());
         if seen.len() >= 5 && whole.len() == 2 && seen.iter().rev().take(2).all(|new| whole.contains(new)) {
             break;
         }
         ensure!(
-            began.elapsed() < PATIENCE,
+            began.elapsed() < TIMEOUT,
             "{} backups were made, and these are there: {whole:?}",
             seen.len()
         );
         sleep(A_WHILE / 10).await;
     }
     cluster.passed()?;
-    everlog(&["backup", "verify", &folder.path().to_string_lossy()]).await.map(drop)
+    everlog(&["backup", "verify", &dir.path().to_string_lossy()]).await.map(drop)
 }

@@ -10,7 +10,7 @@ use everlog_cluster_tests::{
     api::Api,
     cluster::{
         Cluster, SmallDisk,
-        admin::{self, refused, wait_voters},
+        admin::{self, rejected, wait_voters},
         binary, metrics,
     },
     mix::verdict::list,
@@ -27,7 +27,7 @@ async fn a_cluster_lives_through_all_bad_days() -> Result<()> {
         println!("nothing was tested: this machine has no C compiler");
         return Ok(());
     };
-    let backups = cluster.node(1).folder.join("backups");
+    let backups = cluster.node(1).dir.join("backups");
     // All calls go through a node that stays, so the errors are those of a live node.
     let load = Load::start(Api::new(&[cluster.node(1).addresses.api.clone()])?);
     let tell =
@@ -71,7 +71,7 @@ async fn a_cluster_lives_through_all_bad_days() -> Result<()> {
     whole(&mut cluster).await?;
     tell("a clock was wrong");
     start_a_copy(&mut cluster, six).await?;
-    tell("a copy of a folder was started");
+    tell("a copy of a directory was started");
     admin::back_up(&cluster, 2, &backups).await?;
     upgrade(&mut cluster, &[2, six, 1]).await?;
     load.conclude(Some(&cluster)).await?;
@@ -112,15 +112,15 @@ async fn fails(cluster: &Cluster, id: usize, check: &str) -> Result<()> {
 
 async fn start_a_copy(cluster: &mut Cluster, of: usize) -> Result<()> {
     let copy = cluster.add_machine(&["name='six'"])?;
-    let folders = [of, copy].map(|id| cluster.node(id).data_dir());
+    let dirs = [of, copy].map(|id| cluster.node(id).data_dir());
     cluster.node(of).terminate(END_LIMIT)?;
-    ensure!(Command::new("cp").arg("-r").args(folders).status()?.success());
+    ensure!(Command::new("cp").arg("-r").args(dirs).status()?.success());
     cluster.node(copy).has_left = true;
     cluster.node(of).start()?;
     whole(cluster).await?;
     cluster.node(copy).start()?;
     let log = cluster.node(copy).log_file();
-    until("the copy is refused", async || Ok(fs::read_to_string(&log)?.contains("another process"))).await?;
+    until("the copy is rejected", async || Ok(fs::read_to_string(&log)?.contains("another process"))).await?;
     cluster.node(copy).kill();
     whole(cluster).await
 }
@@ -132,11 +132,11 @@ async fn upgrade(cluster: &mut Cluster, ids: &[usize]) -> Result<()> {
     roll(cluster, ids, new).await?;
     roll(cluster, ids, &old).await?;
     roll(cluster, &ids[1..], new).await?;
-    refused(admin::run(cluster, &["upgrade"]).await, "upgrade all nodes first")?;
+    rejected(admin::run(cluster, &["upgrade"]).await, "upgrade all nodes first")?;
     roll(cluster, &ids[..1], new).await?;
     ensure!(admin::run(cluster, &["upgrade"]).await?.contains("level 2"));
     tokio::time::sleep(3 * A_WHILE).await;
-    refused(roll(cluster, &ids[..1], &old).await.map(|()| String::new()), "no way back")?;
+    rejected(roll(cluster, &ids[..1], &old).await.map(|()| String::new()), "no way back")?;
     cluster.nodes.iter_mut().for_each(|node| node.binary = new.to_owned());
     cluster.node(ids[0]).kill();
     cluster.node(ids[0]).start()?;

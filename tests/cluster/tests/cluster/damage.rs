@@ -16,7 +16,7 @@ use everlog_cluster_tests::{
     unique::unique,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Where a segment's records begin.
 const RECORDS_FROM: u64 = 4096;
 
@@ -69,7 +69,7 @@ async fn write(cluster: &Cluster) -> Result<()> {
     let (api, recorder) = (cluster.api()?, Recorder::new());
     let program: Program = "t1".parse().map_err(anyhow::Error::msg)?;
     for at in 0..4 * NODES {
-        let started = load::start(&api, &recorder, at % NODES, &unique("damage"), &program, PATIENCE).await;
+        let started = load::start(&api, &recorder, at % NODES, &unique("damage"), &program, TIMEOUT).await;
         started.context("the cluster takes no writes")?;
     }
     Ok(())

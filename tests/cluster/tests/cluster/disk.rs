@@ -28,7 +28,7 @@ const SHARED_DISK_BYTES: u64 = 256 << 20;
 const LEFT_BYTES: u64 = 128 << 10;
 /// The node waits a while for room before it gives up, and the load needs some time to fill a segment.
 const FULL_LIMIT: Duration = Duration::from_secs(90);
-const REFUSAL_LIMIT: Duration = Duration::from_secs(40);
+const REJECTION_LIMIT: Duration = Duration::from_secs(40);
 const AFTER: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,11 +72,11 @@ async fn all_nodes_that_are_nearly_full() -> Result<()> {
     let before = unique("before");
     start(&api, &before).await?;
     disk.fill(SHARED_DISK_BYTES / 20)?;
-    let refused = until(async || start(&api, &unique("more")).await.err()).await?;
-    ensure!(refused.code() == Code::ResourceExhausted, "it is refused with {refused}");
-    ensure!(refused.message().contains("nearly full"), "it does not say why: {refused}");
+    let rejected = until(async || start(&api, &unique("more")).await.err()).await?;
+    ensure!(rejected.code() == Code::ResourceExhausted, "it is rejected with {rejected}");
+    ensure!(rejected.message().contains("nearly full"), "it does not say why: {rejected}");
     let status = admin::run(&cluster, &["status"]).await;
-    admin::refused(status, "new work is rejected")?;
+    admin::rejected(status, "new work is rejected")?;
     let terminate = TerminateWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
         workflow_execution: Some(WorkflowExecution { workflow_id: before, run_id: String::new() }),
@@ -102,12 +102,12 @@ async fn start(api: &Api, workflow_id: &str) -> Result<(), Status> {
 }
 
 async fn until<T>(look: impl AsyncFn() -> Option<T>) -> Result<T> {
-    let deadline = Instant::now() + REFUSAL_LIMIT;
+    let deadline = Instant::now() + REJECTION_LIMIT;
     loop {
         if let Some(found) = look().await {
             return Ok(found);
         }
-        ensure!(Instant::now() < deadline, "nothing changed for {REFUSAL_LIMIT:?}");
+        ensure!(Instant::now() < deadline, "nothing changed for {REJECTION_LIMIT:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -127,7 +127,7 @@ async fn a_node_that_starts_on_a_full_disk() -> Result<()> {
         .stdin(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()?;
-    let deadline = Instant::now() + REFUSAL_LIMIT;
+    let deadline = Instant::now() + REJECTION_LIMIT;
     while child.try_wait()?.is_none() {
         if Instant::now() > deadline {
             child.kill()?;

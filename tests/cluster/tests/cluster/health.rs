@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use everlog_cluster_tests::{
     cluster::{
         Cluster,
-        admin::{self, refused},
+        admin::{self, rejected},
         metrics,
     },
     wait::until,
@@ -19,7 +19,7 @@ async fn get(cluster: &Cluster, id: usize, path: &str) -> Result<(u16, String)> 
 }
 
 async fn until_status_says(cluster: &Cluster, words: &str) -> Result<()> {
-    until(words, async || Ok(refused(admin::run(cluster, &["status"]).await, words).is_ok())).await
+    until(words, async || Ok(rejected(admin::run(cluster, &["status"]).await, words).is_ok())).await
 }
 
 async fn until_healthy(cluster: &Cluster) -> Result<()> {
@@ -32,7 +32,7 @@ fn count(cluster: &Cluster, id: usize, words: &str) -> Result<usize> {
 
 /// The node starts next on a copy of its directory, and so recovers.
 fn copy_directory(cluster: &mut Cluster, id: usize) -> Result<()> {
-    let (data, old) = (cluster.node(id).data_dir(), cluster.node(id).folder.join("old"));
+    let (data, old) = (cluster.node(id).data_dir(), cluster.node(id).dir.join("old"));
     fs::rename(&data, &old)?;
     ensure!(Command::new("cp").arg("-r").args([&old, &data]).status()?.success());
     Ok(())
@@ -66,8 +66,8 @@ async fn lost_shards_leave_the_nodes_ready_and_reject_a_removal() -> Result<()> 
         until("a survivor is ready", async || Ok(get(&cluster, id, "/readyz").await?.0 == 200)).await?;
     }
     let dead = cluster.node(5).addresses.peer.clone();
-    refused(admin::run(&cluster, &["remove", &dead]).await, "everlog cluster vouch")?;
-    refused(admin::run(&cluster, &["replace", &dead, "six"]).await, "shards without a quorum")?;
+    rejected(admin::run(&cluster, &["remove", &dead]).await, "everlog cluster vouch")?;
+    rejected(admin::run(&cluster, &["replace", &dead, "six"]).await, "shards without a quorum")?;
     cluster.passed()
 }
 
@@ -75,7 +75,8 @@ async fn lost_shards_leave_the_nodes_ready_and_reject_a_removal() -> Result<()> 
 async fn expiry_is_announced_and_a_hangup_reloads() -> Result<()> {
     let certs = tempfile::tempdir()?;
     let path = certs.path().to_string_lossy();
-    let issue = async |days| admin::everlog(&["cert", "node", "n", "--folder", &path, "--days", days]).await;
+    let issue =
+        async |days| admin::everlog(&["cert", "node", "n", "--directory", &path, "--days", days]).await;
     issue("29").await?;
     let tls = format!("api.tls={{ mode='permissive', certificate='{path}/n.pem', key='{path}/n.key' }}");
     let mut cluster = Cluster::start_with(&["raft.shards=1", &tls]).await?;

@@ -31,7 +31,7 @@ const AWAY: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
 /// For whatever has to succeed in the end.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// An attempt times out so long after its work: a task that is lost with its node keeps its slot until then.
 const SPARE: Duration = Duration::from_secs(3);
 const LIMIT_ATTRIBUTE: &str = "EverlogConcurrencyLimit";
@@ -98,7 +98,7 @@ async fn never_one_too_many_while_leaders_die() -> Result<()> {
     println!("{kills} leaders were killed");
     cluster.wait_ready().await?;
     feeders.join_all().await.into_iter().collect::<Result<()>>()?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Some(line) = lines.iter().find(|line| line.open() > 0) {
         ensure!(Instant::now() < deadline, "{}: {} never got a slot", line.name, line.open());
         sleep(PAUSE).await;
@@ -165,7 +165,7 @@ impl Line {
 
     /// Returns when every node knows the limit, or the attribute.
     async fn set_up(&self, cluster: &Cluster) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         if self.of_workflows {
             let request = AddSearchAttributesRequest {
                 namespace: NAMESPACE.into(),
@@ -209,7 +209,7 @@ impl Line {
     }
 
     async fn start(&self, number: usize) -> Result<()> {
-        let (id, deadline) = (format!("{}-{number}", self.name), Instant::now() + PATIENCE);
+        let (id, deadline) = (format!("{}-{number}", self.name), Instant::now() + TIMEOUT);
         if self.of_workflows {
             let limit = Payload {
                 metadata: [("encoding".into(), b"json/plain".to_vec())].into(),
@@ -293,7 +293,7 @@ impl Line {
             ..Default::default()
         };
         self.api
-            .persist(node, ended + PATIENCE, |mut node| async move {
+            .persist(node, ended + TIMEOUT, |mut node| async move {
                 node.respond_activity_task_completed(request.clone()).await
             })
             .await;
@@ -343,7 +343,7 @@ impl Line {
             ..Default::default()
         };
         self.api
-            .persist(node, now + PATIENCE, |mut node| async move {
+            .persist(node, now + TIMEOUT, |mut node| async move {
                 node.respond_workflow_task_completed(request.clone()).await
             })
             .await;

@@ -1,5 +1,5 @@
 //! Nodes die while activities are handed out. As long as the node lives that the workers call, each activity reaches
-//! exactly one of them, although it has one attempt only and no time-out to speak of.
+//! exactly one of them, although it has one attempt only and no timeout to speak of.
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +29,7 @@ use tokio::{
 /// Enough to have homes on all nodes.
 const QUEUES: usize = 24;
 const BETWEEN: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_task_is_lost_while_the_polled_node_lives() -> Result<()> {
@@ -58,7 +58,7 @@ async fn no_task_is_lost_while_the_polled_node_lives() -> Result<()> {
     }
     println!("{} activities were started", open.len());
     while !open.is_empty() {
-        let id = timeout(PATIENCE, tasks.recv()).await.ok().flatten();
+        let id = timeout(TIMEOUT, tasks.recv()).await.ok().flatten();
         let id = id.with_context(|| format!("these never reached a worker: {open:?}"))?;
         ensure!(open.remove(&id), "{id} was handed out twice");
     }
@@ -81,7 +81,7 @@ async fn start(api: Arc<Api>, queue: TaskQueue, stop: Arc<AtomicBool>) -> Result
             retry_policy: Some(RetryPolicy { maximum_attempts: 1, ..Default::default() }),
             ..Default::default()
         };
-        api.read(0, Instant::now() + PATIENCE, |mut node| async move {
+        api.read(0, Instant::now() + TIMEOUT, |mut node| async move {
             node.start_activity_execution(request.clone()).await
         })
         .await?;
@@ -98,7 +98,7 @@ async fn poll(api: Arc<Api>, queue: TaskQueue, received: mpsc::UnboundedSender<S
         ..Default::default()
     };
     loop {
-        match api.node(0).poll_activity_task_queue(with_deadline(request.clone(), PATIENCE)).await {
+        match api.node(0).poll_activity_task_queue(with_deadline(request.clone(), TIMEOUT)).await {
             Ok(task) if !task.get_ref().task_token.is_empty() => {
                 drop(received.send(task.into_inner().activity_id))
             }

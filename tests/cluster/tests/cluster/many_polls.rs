@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 const POLLS: usize = 300;
 const POLL_TIMEOUT: Duration = Duration::from_secs(70);
 /// Shorter than a poll, so none makes room for another.
-const PATIENCE: Duration = Duration::from_secs(35);
+const TIMEOUT: Duration = Duration::from_secs(35);
 
 /// The leaderships of a new cluster move meanwhile, so the polls have to follow their queue as well.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -30,7 +30,7 @@ async fn all_reach_their_queue_and_other_calls_pass_them() -> Result<()> {
         workers.spawn(keep_polling(api.clone(), worker));
     }
     cluster.wait_spread().await?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for node in 0..api.nodes() {
         loop {
             let seen = pollers(&api, node, deadline).await.context("a call waits behind polls")?;

@@ -7,7 +7,7 @@ use everlog_cluster_tests::{
     api::Api,
     cluster::{
         Cluster,
-        admin::{self, add, refused, remove, wait_voters},
+        admin::{self, add, rejected, remove, wait_voters},
     },
     scenario::Load,
 };
@@ -32,14 +32,14 @@ async fn three_nodes_become_five_and_three_again() -> Result<()> {
         ensure!(load.recorder.now() < 3 * END_LIMIT, "a drained node leads");
         load.run(A_WHILE / 10).await;
     }
-    refused(admin::run(&cluster, &["drain", "four"]).await, "one node at a time")?;
+    rejected(admin::run(&cluster, &["drain", "four"]).await, "one node at a time")?;
     admin::run(&cluster, &["resume", "1"]).await?;
     remove(&mut cluster, 1, "1").await?;
     remove(&mut cluster, 2, "2").await?;
     wait_voters(&cluster).await?;
     println!("errors that clients met: {:?}", load.api.errors());
     let config = cluster.node(1).config_file();
-    refused(admin::everlog(&["server", "--config", &config.to_string_lossy()]).await, "was removed")?;
+    rejected(admin::everlog(&["server", "--config", &config.to_string_lossy()]).await, "was removed")?;
 
     // Its configuration names no node that is still there.
     cluster.node(3).kill();
@@ -89,16 +89,16 @@ async fn every_disk_is_replaced_while_nodes_die() -> Result<()> {
 async fn one_node_is_left_and_its_old_copy_does_not_go_on_alone() -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     wait_voters(&cluster).await?;
-    refused(admin::run(&cluster, &["remove", "3"]).await, "--allow-fewer-replicas")?;
+    rejected(admin::run(&cluster, &["remove", "3"]).await, "--allow-fewer-replicas")?;
     remove(&mut cluster, 3, "3").await?;
     remove(&mut cluster, 1, "1").await?;
-    refused(admin::run(&cluster, &["status"]).await, "under-replicated")?;
+    rejected(admin::run(&cluster, &["status"]).await, "under-replicated")?;
     ensure!(admin::run(&cluster, &["members"]).await?.contains("1 of 3 replicas"));
     admin::run(&cluster, &["replicas", "1"]).await?;
     admin::run(&cluster, &["status"]).await?;
-    refused(admin::run(&cluster, &["remove", "2"]).await, "the last voter")?;
+    rejected(admin::run(&cluster, &["remove", "2"]).await, "the last voter")?;
     cluster.node(2).terminate(END_LIMIT)?;
-    let (data, copy) = (cluster.node(2).data_dir(), cluster.node(2).folder.join("copy"));
+    let (data, copy) = (cluster.node(2).data_dir(), cluster.node(2).dir.join("copy"));
     ensure!(std::process::Command::new("cp").arg("-r").args([&data, &copy]).status()?.success());
     cluster.node(2).start()?;
     cluster.wait_ready().await?;

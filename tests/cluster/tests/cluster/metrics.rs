@@ -12,7 +12,7 @@ use everlog_cluster_tests::{
 };
 
 const WORKFLOWS: u64 = 12;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ALERTS: &str = include_str!("../../../../docs/alerts.yml");
 /// Metrics that appear with the first fault or the first certificate, and a label.
 const ABSENT: [&str; 3] = ["service_errors", "everlog_expiry_timestamp_seconds", "service_name"];
@@ -24,7 +24,7 @@ async fn wait_total(cluster: &Cluster, figure: &str, label: &str, expected: u64)
         if total == expected {
             return Ok(());
         }
-        ensure!(began.elapsed() < PATIENCE, "{figure} is {total}, and not {expected}");
+        ensure!(began.elapsed() < TIMEOUT, "{figure} is {total}, and not {expected}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -45,7 +45,7 @@ async fn figures_count_everything_once() -> Result<()> {
     let (api, recorder) = (cluster.api()?, Recorder::new());
     let program: Program = "t1".parse().map_err(anyhow::Error::msg)?;
     for node in 0..WORKFLOWS as usize {
-        load::start(&api, &recorder, node, &unique("counted"), &program, PATIENCE).await;
+        load::start(&api, &recorder, node, &unique("counted"), &program, TIMEOUT).await;
     }
     let calls = cluster.total("service_requests", "StartWorkflowExecution").await?;
     let repeated = api.errors().values().sum::<usize>() as u64;

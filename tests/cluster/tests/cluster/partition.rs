@@ -25,7 +25,7 @@ use everlog_cluster_tests::{
     past::{Tally, observe},
     record::{Kind, Outcome, Recorder},
     scenario::Load,
-    unique::{Chance, unique},
+    unique::{Rng, unique},
 };
 use everlog_proto::api::enums::v1::EventType;
 use futures::future::{join_all, try_join_all};
@@ -35,7 +35,7 @@ const CUT: Duration = Duration::from_secs(10);
 /// Calls to the lonely node are begun for so long: the last of them end before the network is whole.
 const ASKED: Duration = Duration::from_secs(6);
 const AFTER: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Enough that every node leads the shards of some.
 const WORKFLOWS: usize = 48;
 const ASKING_PAUSE: Duration = Duration::from_millis(50);
@@ -116,7 +116,7 @@ async fn calls_go_around_a_broken_link() -> Result<()> {
         let writes = watched.ids.iter().map(|(id, count)| {
             let (lone, watched) = (&lone, &watched);
             async move {
-                let told = load::signal(lone, &watched.recorder, 0, id, 0, PATIENCE).await;
+                let told = load::signal(lone, &watched.recorder, 0, id, 0, TIMEOUT).await;
                 count.fetch_add(usize::from(told), Ordering::SeqCst);
                 ensure!(told, "{id}: a signal was not acknowledged, though a third node reaches both");
                 Ok(())
@@ -134,14 +134,14 @@ async fn cut_and_healed_again_and_again() -> Result<()> {
     const ROUNDS: usize = 30;
     let (cluster, network) = Cluster::start_over_network(&[]).await?;
     let load = Load::start(cluster.api()?);
-    let mut chance = Chance::new(7);
+    let mut rng = Rng::new(7);
     for _ in 0..ROUNDS {
-        let held: Vec<_> = pairs().filter(|_| chance.below(4) == 0).collect();
+        let held: Vec<_> = pairs().filter(|_| rng.below(4) == 0).collect();
         network.hold(held);
-        load.run(Duration::from_millis(100 + chance.below(900))).await;
-        if chance.below(3) == 0 {
+        load.run(Duration::from_millis(100 + rng.below(900))).await;
+        if rng.below(3) == 0 {
             network.heal();
-            load.run(Duration::from_millis(chance.below(2_000))).await;
+            load.run(Duration::from_millis(rng.below(2_000))).await;
         }
     }
     network.heal();
@@ -169,14 +169,14 @@ async fn lonely_leader(what: &str, directions: fn(usize) -> Directions) -> Resul
     let writing = watched.ids.keys().map(|id| write_in_vain(&watched, lone.clone(), id, cut));
     let (resumed, answers, _) =
         tokio::try_join!(go_on(&watched, leader, cut), try_join_all(asking), try_join_all(writing),)?;
-    let (mut right, mut refused) = (0, 0);
+    let (mut right, mut rejected) = (0, 0);
     for answer in answers {
         right += answer.right;
-        refused += answer.refused;
+        rejected += answer.rejected;
     }
     println!(
         "node {leader}, leader of {shards} shards, {what}: all writes worked again after {:.2} s (goal {} s); it \
-         answered {right} questions rightly, {refused} not at all, and acknowledged nothing",
+         answered {right} questions rightly, {rejected} not at all, and acknowledged nothing",
         resumed.as_secs_f64(),
         RESUME_GOAL.as_secs()
     );
@@ -192,7 +192,7 @@ async fn lonely_leader(what: &str, directions: fn(usize) -> Directions) -> Resul
             }
         }
     };
-    tokio::time::timeout(PATIENCE, answers_again).await.context("the node does not answer any more")??;
+    tokio::time::timeout(TIMEOUT, answers_again).await.context("the node does not answer any more")??;
     watched.verify().await?;
     load.conclude(Some(&cluster)).await?;
     cluster.passed()
@@ -211,7 +211,7 @@ impl Watched {
         let mut ids = BTreeMap::new();
         for index in 0..WORKFLOWS {
             let id = unique("watched");
-            load::start_unattended(&api, &recorder, index, &id, PATIENCE).await.context("no start")?;
+            load::start_unattended(&api, &recorder, index, &id, TIMEOUT).await.context("no start")?;
             ids.insert(id, Arc::default());
         }
         Ok(Self { api, recorder, ids })
@@ -247,7 +247,7 @@ async fn go_on(watched: &Watched, without: usize, cut: Instant) -> Result<Durati
     let writes = watched.ids.iter().zip(0..).map(|((id, count), index)| {
         let node = others[index % others.len()];
         async move {
-            let told = load::signal(&watched.api, &watched.recorder, node, id, 0, PATIENCE).await;
+            let told = load::signal(&watched.api, &watched.recorder, node, id, 0, TIMEOUT).await;
             ensure!(told, "{id}: the majority did not acknowledge a signal");
             count.fetch_add(1, Ordering::SeqCst);
             Ok(cut.elapsed())
@@ -270,8 +270,8 @@ async fn ask(watched: &Watched, lone: Api, id: &str, cut: Instant) -> Result<Tal
 
 /// Writes through the lonely node. It cannot know that a quorum has heard of it, so it must not say so.
 async fn write_in_vain(watched: &Watched, lone: Api, id: &str, cut: Instant) -> Result<()> {
-    let patience = ASKED.saturating_sub(cut.elapsed());
-    if load::signal(&lone, &watched.recorder, 0, id, 1, patience).await {
+    let timeout = ASKED.saturating_sub(cut.elapsed());
+    if load::signal(&lone, &watched.recorder, 0, id, 1, timeout).await {
         bail!("{id}: acknowledged {:?} after the cut by a node without a quorum", cut.elapsed());
     }
     Ok(())

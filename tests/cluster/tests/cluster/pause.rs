@@ -22,7 +22,7 @@ use everlog_cluster_tests::{
 use futures::future::join_all;
 
 const STOPPED: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Enough that every node leads the shards of some.
 const WORKFLOWS: usize = 48;
 /// For so long after waking every answer of the node is checked.
@@ -54,7 +54,7 @@ async fn a_leader_that_wakes_does_not_answer_from_the_past() -> Result<()> {
     let program: Program = "s9".parse().map_err(anyhow::Error::msg)?;
     let ids: Vec<String> = (0..WORKFLOWS).map(|_| unique("paused")).collect();
     for id in &ids {
-        load::start(&api, &recorder, 0, id, &program, PATIENCE)
+        load::start(&api, &recorder, 0, id, &program, TIMEOUT)
             .await
             .context("a start was not acknowledged")?;
     }
@@ -69,12 +69,12 @@ async fn a_leader_that_wakes_does_not_answer_from_the_past() -> Result<()> {
     let others: Vec<usize> = (0..NODES).filter(|node| *node != sleeper).collect();
     let mut expected = BTreeMap::new();
     for (index, id) in ids.iter().enumerate() {
-        let told = load::signal(&api, &recorder, others[index % others.len()], id, 0, PATIENCE).await;
+        let told = load::signal(&api, &recorder, others[index % others.len()], id, 0, TIMEOUT).await;
         ensure!(told, "a signal was not acknowledged by the other nodes");
         expected.insert(id.clone(), 1);
     }
     let new = unique("paused");
-    load::start(&api, &recorder, others[0], &new, &program, PATIENCE)
+    load::start(&api, &recorder, others[0], &new, &program, TIMEOUT)
         .await
         .context("no start while one sleeps")?;
     expected.insert(new, 0);
@@ -109,10 +109,10 @@ async fn a_leader_that_wakes_does_not_answer_from_the_past() -> Result<()> {
         }
     }
     println!(
-        "node {leader}, leader of {shards} shards, slept {} s: {} answers were right, {} calls were refused",
+        "node {leader}, leader of {shards} shards, slept {} s: {} answers were right, {} calls were rejected",
         STOPPED.as_secs(),
         answers.right,
-        answers.refused
+        answers.rejected
     );
     ensure!(answers.right > 0, "the node never answered again, which proves nothing");
     cluster.passed()

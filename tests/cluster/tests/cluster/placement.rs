@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use everlog_cluster_tests::{
     cluster::{
         Cluster,
-        admin::{self, refused},
+        admin::{self, rejected},
     },
     mix::{Mix, SETTINGS, client::Client, verdict::list},
     wait::until,
@@ -49,7 +49,7 @@ async fn shards_leave_nodes_and_come_back_while_leaders_die() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_zone_is_lost_and_then_the_majority() -> Result<()> {
+async fn a_zone_is_lost_and_then_the_quorum() -> Result<()> {
     let mut cluster = five_nodes().await?;
     let client = Client::new(cluster.api()?, "kept", 0);
     let start = async |numbers: std::ops::Range<u64>| {
@@ -75,7 +75,7 @@ async fn a_zone_is_lost_and_then_the_majority() -> Result<()> {
     (1..=5).for_each(|id| cluster.node(id).kill());
     let with = [2, 3].map(|id| format!("--with={}", cluster.node(id).data_dir().display()));
     let recover = ["cluster", "recover", "--confirm", &with[0], &with[1]];
-    refused(cluster.node(1).offline(&recover[..4]).await, "are on other nodes")?;
+    rejected(cluster.node(1).offline(&recover[..4]).await, "are on other nodes")?;
     cluster.node(1).offline(&recover).await?;
     (2..=5).for_each(|id| cluster.node(id).has_left = true);
     cluster.node(1).start()?;

@@ -13,7 +13,7 @@ use everlog_cluster_tests::{
     api::{CALL_TIMEOUT, NAMESPACE, execution, with_deadline},
     cluster::{
         Cluster, NODES,
-        admin::{self, refused},
+        admin::{self, rejected},
         metrics,
     },
     load,
@@ -290,8 +290,8 @@ async fn an_operator_vouches_for_a_copy_while_another_node_is_away() -> Result<(
     })
     .await?;
     until("node 3 has started", async || Ok(readiness(&cluster, 3).await.1.contains(THE_COMMAND))).await?;
-    refused(admin::run(&cluster, &["vouch", "2"]).await, "nothing was changed")?;
-    refused(admin::run(&cluster, &["vouch", "3", "--confirm"]).await, "not recovering")?;
+    rejected(admin::run(&cluster, &["vouch", "2"]).await, "nothing was changed")?;
+    rejected(admin::run(&cluster, &["vouch", "3", "--confirm"]).await, "not recovering")?;
     admin::run(&cluster, &["vouch", "2", "--confirm"]).await?;
     past.wait_repaired(&cluster).await?;
 
@@ -364,7 +364,7 @@ async fn an_operator_accepts_data_that_is_damaged_on_all_nodes() -> Result<()> {
     ensure!(status.is_err(), "{status:?}");
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     let recover = ["cluster", "recover", "--confirm", "--accept-damaged"];
-    refused(cluster.node(1).offline(&recover[..3]).await, "--accept-damaged")?;
+    rejected(cluster.node(1).offline(&recover[..3]).await, "--accept-damaged")?;
     let said = cluster.node(1).offline(&recover).await?;
     ensure!(said.contains("dropped the log"), "{said}");
     cluster.node(1).start()?;

@@ -22,7 +22,7 @@ const EXPECTED: [&str; 6] = [
     "NotFound: Workflow task not found",
     // A completion that was repeated, because the answer to the first got lost.
     "NotFound: invalid activityID",
-    // The same of a task that ended its workflow. The load notices a signal that was refused by mistake.
+    // The same of a task that ended its workflow. The load notices a signal that was rejected by mistake.
     "NotFound: workflow execution already completed",
 ];
 /// Said of a call that was handed to a connection as it closed in order, and of one whose connection was cut. Only the

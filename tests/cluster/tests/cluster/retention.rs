@@ -22,7 +22,7 @@ use everlog_proto::api::{
 const CLOSED: usize = 120;
 const INPUT_BYTES: usize = 256 << 10;
 const A_WHILE: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shorter_retention_reaches_closed_runs() -> Result<()> {
@@ -65,7 +65,7 @@ async fn a_shorter_retention_reaches_closed_runs() -> Result<()> {
             if found.len() == left && found.contains("kept-open") {
                 break;
             }
-            ensure!(began.elapsed() < PATIENCE, "a retention of {seconds} s leaves {} runs", found.len());
+            ensure!(began.elapsed() < TIMEOUT, "a retention of {seconds} s leaves {} runs", found.len());
         }
     }
     until("a tenth of the bytes is left", async || Ok(bytes(&data) <= full / 10)).await?;

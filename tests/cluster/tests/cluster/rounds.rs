@@ -27,7 +27,7 @@ use futures::future::join_all;
 
 const ROUNDS: &str = "everlog_rounds_waited_total";
 const ENTRIES: &str = "everlog_log_entries_total";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const STEPS: u64 = 5;
 const SIGNALS: u64 = 20;
 const BURST: u64 = 1_000;
@@ -41,9 +41,7 @@ async fn a_start_waits_for_one_round() -> Result<()> {
     let before = rounds(&cluster).await?;
     let program: Program = "s1".parse().map_err(anyhow::Error::msg)?;
     for index in 0..10 {
-        load::start(&api, &recorder, index, &unique("start"), &program, PATIENCE)
-            .await
-            .context("no start")?;
+        load::start(&api, &recorder, index, &unique("start"), &program, TIMEOUT).await.context("no start")?;
     }
     expect("10 starts", rounds(&cluster).await? - before, 10)?;
     // Followers may not have applied the last ones yet.
@@ -57,10 +55,10 @@ async fn a_signal_waits_for_one_round() -> Result<()> {
     let (cluster, api, recorder) = settled().await?;
     let program: Program = "s99".parse().map_err(anyhow::Error::msg)?;
     let id = unique("signals");
-    load::start(&api, &recorder, 0, &id, &program, PATIENCE).await.context("no start")?;
+    load::start(&api, &recorder, 0, &id, &program, TIMEOUT).await.context("no start")?;
     let before = rounds(&cluster).await?;
     for index in 0..SIGNALS {
-        ensure!(load::signal(&api, &recorder, index as usize, &id, index, PATIENCE).await, "no signal");
+        ensure!(load::signal(&api, &recorder, index as usize, &id, index, TIMEOUT).await, "no signal");
     }
     expect("20 signals, one after the other", rounds(&cluster).await? - before, SIGNALS)?;
     cluster.passed()
@@ -102,13 +100,13 @@ async fn a_thousand_signals_at_once_share_their_rounds() -> Result<()> {
     let (cluster, api, recorder) = settled().await?;
     let program: Program = "s1000".parse().map_err(anyhow::Error::msg)?;
     let id = unique("burst");
-    load::start(&api, &recorder, 0, &id, &program, PATIENCE).await.context("no start")?;
+    load::start(&api, &recorder, 0, &id, &program, TIMEOUT).await.context("no start")?;
     let before = cluster.total(ENTRIES, "").await?;
     let began = Instant::now();
     let signals = (0..BURST).map(|index| {
         let (api, recorder, id) = (api.clone(), recorder.clone(), id.clone());
         // All through one node, whether it leads or not.
-        tokio::spawn(async move { load::signal(&api, &recorder, 0, &id, index, PATIENCE).await })
+        tokio::spawn(async move { load::signal(&api, &recorder, 0, &id, index, TIMEOUT).await })
     });
     for told in join_all(signals).await {
         ensure!(told?, "a signal was not acknowledged");
@@ -158,8 +156,8 @@ async fn run_to_the_end(api: &Api, recorder: &Recorder, program: &str) -> Result
     let program: Program = program.parse().map_err(anyhow::Error::msg)?;
     let id = unique("steps");
     let workers = Workers::start(api, recorder, 1, 1);
-    load::start(api, recorder, 0, &id, &program, PATIENCE).await.context("no start")?;
-    let deadline = Instant::now() + PATIENCE;
+    load::start(api, recorder, 0, &id, &program, TIMEOUT).await.context("no start")?;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let events = history(api.node(0), &id, "").await?;
         if events.last().is_some_and(|it| it.event_type == EventType::WorkflowExecutionCompleted as i32) {
@@ -182,14 +180,14 @@ async fn query(api: &Api, node: usize, id: &str) -> Result<u64> {
         ..Default::default()
     };
     let answer = api
-        .persist(node, Instant::now() + PATIENCE, |mut client| {
+        .persist(node, Instant::now() + TIMEOUT, |mut client| {
             let request = request.clone();
             async move { client.query_workflow(request).await }
         })
         .await;
     match answer {
         Answer::Done(answered) => Ok(number(answered.query_result.as_ref())),
-        Answer::Refused(status) => Err(status).context("a query was refused"),
+        Answer::Rejected(status) => Err(status).context("a query was rejected"),
         Answer::Unknown(..) => bail!("a query was not answered"),
     }
 }

@@ -23,7 +23,7 @@ use everlog_proto::api::{
 };
 
 const ROUNDS: &str = "everlog_rounds_waited_total";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const UPDATES: u64 = 10;
 /// Each new leader writes an entry of its own, so none may come while entries are counted.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -83,7 +83,7 @@ impl Workflow {
             ..Default::default()
         };
         self.api
-            .read(0, Instant::now() + PATIENCE, |mut client| {
+            .read(0, Instant::now() + TIMEOUT, |mut client| {
                 let request = request.clone();
                 async move { client.start_workflow_execution(request).await }
             })
@@ -108,7 +108,7 @@ impl Workflow {
             ..Default::default()
         };
         let mut client = self.api.node(1);
-        let answer = client.update_workflow_execution(with_deadline(request, PATIENCE)).await;
+        let answer = client.update_workflow_execution(with_deadline(request, TIMEOUT)).await;
         Ok(answer.context("no answer to an update")?.into_inner())
     }
 
@@ -121,7 +121,7 @@ impl Workflow {
             ..Default::default()
         };
         let mut client = self.api.node(2);
-        let task = client.poll_workflow_task_queue(with_deadline(request, PATIENCE)).await?.into_inner();
+        let task = client.poll_workflow_task_queue(with_deadline(request, TIMEOUT)).await?.into_inner();
         let messages = task.messages.iter().flat_map(|message| say(&message.protocol_instance_id)).collect();
         let request = RespondWorkflowTaskCompletedRequest {
             namespace: NAMESPACE.into(),
@@ -130,7 +130,7 @@ impl Workflow {
             messages,
             ..Default::default()
         };
-        client.respond_workflow_task_completed(with_deadline(request, PATIENCE)).await?;
+        client.respond_workflow_task_completed(with_deadline(request, TIMEOUT)).await?;
         Ok(())
     }
 }

@@ -69,8 +69,8 @@ async fn a_new_machine_whose_clock_is_set_late() -> Result<()> {
     cluster.wait_ready().await?;
     for shard in cluster.leaders().await.into_keys() {
         // The leader may not know yet that the node has caught up.
-        while let Err(refused) = admin::transfer_leader(&cluster, shard, 3).await {
-            ensure!(Instant::now() < deadline + GIVES_WAY_LIMIT, refused);
+        while let Err(rejected) = admin::transfer_leader(&cluster, shard, 3).await {
+            ensure!(Instant::now() < deadline + GIVES_WAY_LIMIT, rejected);
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }

@@ -1,5 +1,5 @@
 //! Promise (I6, I7): an activity ends exactly once. A result that was acknowledged is in the history
-//! exactly once, one that was refused never; it is the result of the attempt that the history names. What
+//! exactly once, one that was rejected never; it is the result of the attempt that the history names. What
 //! may be attempted once is attempted at most once, whatever crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use super::{Checked, Evidence, broken};
 use crate::{machine::text_of, record::Ended};
 
 const ONCE: &str = "an activity ends exactly once (I6)";
-const RESULT: &str = "a result that was acknowledged is in the history once, a refused one never (I1, I24)";
+const RESULT: &str = "a result that was acknowledged is in the history once, a rejected one never (I1, I24)";
 const ATTEMPT: &str = "a result is of the attempt that the history names (I6)";
 const AT_MOST_ONCE: &str = "an activity with one attempt runs at most once (I7)";
 
@@ -73,7 +73,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         let times = seen.get(&number).copied().unwrap_or_default();
         let wrong = match result.ended {
             Some(Ended::Acknowledged) => times != 1 && !evidence.may_be_deleted(workflow),
-            Some(Ended::Refused) => times != 0,
+            Some(Ended::Rejected) => times != 0,
             _ => times > 1,
         };
         if wrong {

@@ -3,14 +3,14 @@
 
 use everlog_engine::{
     base::rows::{self, Kind},
-    deployment,
-    runs::{standalone, todo},
-    schedule,
+    deployment, schedule,
     shard::World,
+    standalone,
     visibility::{
         Row,
         index::{self, Tally},
     },
+    workflow::pending,
 };
 use std::collections::BTreeMap;
 
@@ -26,12 +26,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         for run in evidence.runs.iter().filter(|run| run.shard == shard) {
             let (key, execution) = (run.execution.key(), &run.execution);
             expected.insert(rows::execution_key(key), Some(execution.encode()));
-            if let Some(wake) = todo::wake_at(execution) {
+            if let Some(wake) = pending::wake_at(execution) {
                 // It says when it was written, which the state does not.
                 expected.insert(rows::wake_key(wake, key), None);
             }
-            if todo::owes(execution) {
-                expected.insert(owed_key(key), Some(Vec::new()));
+            if pending::owes(execution) {
+                expected.insert(pending_key(key), Some(Vec::new()));
             }
             let row = Row::of(execution);
             let slot = key.workflow.slot();
@@ -97,7 +97,7 @@ fn is_here(evidence: &Evidence<'_>, wanted: &WantedActivity, shard: usize) -> bo
     evidence.sim.shard_of_slot(wanted.key.slot()) == shard
 }
 
-fn owed_key(run: &everlog_engine::base::key::RunKey) -> Vec<u8> {
+fn pending_key(run: &everlog_engine::base::key::RunKey) -> Vec<u8> {
     let mut key = rows::execution_key(run);
     key[2] = Kind::Owed as u8;
     key

@@ -1,6 +1,6 @@
 //! Promise, watched at every commit: under a limit of N, never N + 1 run at once.
 
-use everlog_engine::{runs::fact::Change, semaphore::LIMIT_ATTRIBUTE};
+use everlog_engine::{semaphore::LIMIT_ATTRIBUTE, workflow::record::Change};
 
 use crate::sim::Sim;
 

@@ -2,7 +2,7 @@
 //! than what was committed when the read was asked for.
 
 use everlog_engine::base::event::event_type;
-use everlog_engine::runs::fact::{Change, Fact, Record};
+use everlog_engine::workflow::record::{Change, InternalRecord, Record};
 use everlog_proto::api::{
     enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause},
     history::v1::{HistoryEvent, history_event::Attributes},
@@ -43,43 +43,53 @@ pub fn online(sim: &mut Sim, shard: usize, changes: &[Change]) {
 
 /// The vacuity counters of what only the log shows.
 fn count(sim: &mut Sim, change: &Change) {
-    for fact in &change.facts {
-        match fact {
-            Fact::Event(event) | Fact::Flushed(event) => {
-                if matches!(fact, Fact::Flushed(_)) {
+    for record in &change.records {
+        match record {
+            Record::Event(event) | Record::Flushed(event) => {
+                if matches!(record, Record::Flushed(_)) {
                     sim.coverage.hit("a buffered event got its place");
                 }
                 count_event(sim, &event.event);
             }
-            Fact::Record(Record::Buffered(event)) => {
+            Record::Internal(InternalRecord::Buffered(event)) => {
                 sim.coverage.hit("an event was buffered");
                 if event_type(event) == EventType::WorkflowExecutionPaused {
                     sim.coverage.hit("a workflow was paused while a worker had its task");
                 }
             }
-            Fact::Record(Record::Unbuffered { .. }) => {
+            Record::Internal(InternalRecord::Unbuffered { .. }) => {
                 sim.coverage.hit("a timer was cancelled after it had fired unseen");
             }
-            Fact::Record(Record::ActivityRetry { .. }) => sim.coverage.hit("an activity was retried"),
-            Fact::Record(Record::TransientTask { .. }) => sim.coverage.hit("a workflow task was transient"),
-            Fact::Record(Record::UpdateAdmitted { .. }) => sim.coverage.hit("an update was noted"),
-            Fact::Record(Record::EndsByReset) => sim.coverage.hit("a run was ended by a reset"),
-            Fact::Record(Record::MadeByReset { copied, .. }) => {
+            Record::Internal(InternalRecord::ActivityRetry { .. }) => {
+                sim.coverage.hit("an activity was retried")
+            }
+            Record::Internal(InternalRecord::TransientTask { .. }) => {
+                sim.coverage.hit("a workflow task was transient")
+            }
+            Record::Internal(InternalRecord::UpdateAdmitted { .. }) => {
+                sim.coverage.hit("an update was noted")
+            }
+            Record::Internal(InternalRecord::EndsByReset) => sim.coverage.hit("a run was ended by a reset"),
+            Record::Internal(InternalRecord::MadeByReset { copied, .. }) => {
                 let last = copied.last().map_or(0, |copied| copied.last_event_id);
                 count_applied_again(sim, change, last);
             }
-            Fact::Record(Record::ChildStarted { .. }) => sim.coverage.hit("a closed run started a child"),
-            Fact::Record(Record::ExternalTold { .. }) => sim.coverage.hit("a closed run sent a signal"),
-            Fact::Record(Record::Deleted) => sim.coverage.hit("a run was deleted"),
-            Fact::Record(_) => {}
+            Record::Internal(InternalRecord::ChildStarted { .. }) => {
+                sim.coverage.hit("a closed run started a child")
+            }
+            Record::Internal(InternalRecord::ExternalTold { .. }) => {
+                sim.coverage.hit("a closed run sent a signal")
+            }
+            Record::Internal(InternalRecord::Deleted) => sim.coverage.hit("a run was deleted"),
+            Record::Internal(_) => {}
         }
     }
 }
 
 /// What a reset has found behind its point.
 fn count_applied_again(sim: &mut Sim, change: &Change, last_copied: i64) {
-    for fact in &change.facts {
-        let Fact::Event(event) = fact else { continue };
+    for record in &change.records {
+        let Record::Event(event) = record else { continue };
         match event_type(&event.event) {
             _ if event.event.event_id <= last_copied => {}
             EventType::WorkflowExecutionSignaled => sim.coverage.hit("a signal was applied again"),

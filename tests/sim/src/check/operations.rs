@@ -1,7 +1,7 @@
 //! Promise: a Nexus operation is started and ended once in its caller's history, whatever was lost or repeated; it
 //! ends as the workflow that carries it out does, and that one is started once.
 
-use everlog_engine::{base::event::finished_operation, runs::nexus::Settled};
+use everlog_engine::{base::event::finished_operation, workflow::nexus::Settled};
 use everlog_proto::api::{
     enums::v1::{EventType, WorkflowExecutionStatus as Status},
     history::v1::history_event::Attributes,

@@ -10,7 +10,7 @@ use everlog_proto::api::{enums::v1::EventType, history::v1::history_event::Attri
 use super::{Checked, Evidence, Run, broken};
 use crate::record::{self, Ended, Op, OpKind};
 
-const ONCE: &str = "an acknowledged reset made its run, once; a refused one made none (5d)";
+const ONCE: &str = "an acknowledged reset made its run, once; a rejected one made none (5d)";
 const KEPT: &str = "a run that a reset made begins as the old one did, and does none of it again (5d)";
 const UPDATES: &str = "an update that was answered survives a reset (5d)";
 
@@ -37,7 +37,7 @@ fn check_reset(op: &Op, runs: &[&Run]) -> Checked {
     let ids: Vec<&str> = runs.iter().map(|run| run.execution.run_id()).collect();
     let is_right = match op.ended.map(|(_, how)| how) {
         Some(Ended::Acknowledged) => ids.len() == 1 && op.run_id.as_deref() == Some(ids[0]),
-        Some(Ended::Refused) => ids.is_empty(),
+        Some(Ended::Rejected) => ids.is_empty(),
         _ => ids.len() <= 1,
     };
     if is_right {

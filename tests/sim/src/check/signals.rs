@@ -1,5 +1,5 @@
 //! Promise (I1, I2, I9): a signal that was acknowledged is in the history of its workflow exactly once,
-//! across continue-as-new and resets; one that was refused is nowhere; nothing is there that nobody sent; and the
+//! across continue-as-new and resets; one that was rejected is nowhere; nothing is there that nobody sent; and the
 //! signals of one sender are there in the order in which they were sent.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::{
     record::{Ended, OpKind},
 };
 
-const ONCE: &str = "an acknowledged signal is there exactly once, a refused one never (I1, I2, I9, I24)";
+const ONCE: &str = "an acknowledged signal is there exactly once, a rejected one never (I1, I2, I9, I24)";
 const ORDER: &str = "signals of one sender keep their order (I9)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
@@ -51,10 +51,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         let found = places.get(&index).map(Vec::as_slice).unwrap_or_default();
         let times = found.len();
         let deleted = evidence.may_be_deleted(&op.workflow);
-        // A start that was refused as a repetition may have left its signal with the first attempt.
+        // A start that was rejected as a repetition may have left its signal with the first attempt.
         let wrong = match op.ended.map(|(_, how)| how) {
             Some(Ended::Acknowledged) => times != 1 && !deleted,
-            Some(Ended::Refused) => times != 0,
+            Some(Ended::Rejected) => times != 0,
             _ => times > 1,
         };
         if wrong {

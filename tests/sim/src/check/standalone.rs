@@ -1,7 +1,7 @@
 //! Promise (I26): an activity that runs on its own and was acknowledged ends once, as its client and its workers
 //! were told, and has one attempt at most where only one is allowed.
 
-use everlog_engine::runs::standalone::state::Status;
+use everlog_engine::standalone::state::Status;
 
 use super::{Checked, Evidence, broken};
 use crate::machine::text_of;

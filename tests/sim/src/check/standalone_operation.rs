@@ -1,7 +1,7 @@
 //! Promise (I27): a Nexus operation that runs on its own and was acknowledged ends once, as its client and its
 //! handler were told.
 
-use everlog_engine::runs::standalone::{
+use everlog_engine::standalone::{
     operation::{self, Ended},
     state::Status,
 };

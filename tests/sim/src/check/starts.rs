@@ -1,5 +1,5 @@
 //! Promise (I1, I4): a start that was acknowledged made exactly the run that its caller was told of, a
-//! request id makes at most one run however often it is repeated, and a refused start made none.
+//! request id makes at most one run however often it is repeated, and a rejected start made none.
 //!
 //! A run that was deleted remembers nothing: a call that is repeated after that may make a second one.
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{Checked, Evidence, broken};
 use crate::record::{Ended, OpKind};
 
-const PROMISE: &str = "an acknowledged start made its run, once; a refused one made none (I1, I4, I24)";
+const PROMISE: &str = "an acknowledged start made its run, once; a rejected one made none (I1, I4, I24)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     let mut made: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -25,8 +25,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         if runs.len() > 1 && !forgotten {
             return broken(PROMISE, &op.workflow, format!("{} made {runs:?}", op.request_id));
         }
-        if op.is(Ended::Refused) && !runs.is_empty() {
-            return broken(PROMISE, &op.workflow, format!("{} was refused and made {runs:?}", op.request_id));
+        if op.is(Ended::Rejected) && !runs.is_empty() {
+            return broken(
+                PROMISE,
+                &op.workflow,
+                format!("{} was rejected and made {runs:?}", op.request_id),
+            );
         }
         if let (true, Some(told)) = (op.is(Ended::Acknowledged), &op.run_id)
             && !evidence.may_be_deleted(&op.workflow)

@@ -2,7 +2,7 @@
 //! accepted once and completed once; one that the worker rejects is in no history; nothing is there that
 //! nobody asked for.
 //!
-//! As with the real server a run knows its updates, a chain does not: an update that is asked for again after
+//! As with Temporal a run knows its updates, a chain does not: an update that is asked for again after
 //! a continue-as-new may be accepted by both runs.
 
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ use crate::{
     record::{self, Ended},
 };
 
-const ONCE: &str = "an accepted answer to a workflow task is there once, a refused one never (I1, I13)";
+const ONCE: &str = "an accepted answer to a workflow task is there once, a rejected one never (I1, I13)";
 const TOLD: &str = "a worker is told what the history says (I3)";
 const ALL: &str = "the commands of a workflow task take effect all together (I13, I14)";
 
@@ -56,7 +56,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         let wrong = match completion.ended {
             Some(Ended::Acknowledged) if completion.forgotten => times != 0,
             Some(Ended::Acknowledged) => times != 1 && !evidence.may_be_deleted(workflow),
-            Some(Ended::Refused) => times != 0,
+            Some(Ended::Rejected) => times != 0,
             _ => times > 1,
         };
         if wrong {

@@ -1,4 +1,4 @@
-//! Stories of namespaces and their search attributes.
+//! Scenarios of namespaces and their search attributes.
 
 use super::*;
 use crate::visibility::ValueType;
@@ -325,8 +325,8 @@ fn a_namespace_is_described_as_the_api_shows_it() {
     let mut cluster = with_orders();
     let limits = Limits::default();
     let stamp = Stamp::new(Time(0), 0, &limits);
-    let (facts, _) = decide(&cluster, &add(&[("Customer", ValueType::Keyword.api())]), &stamp).unwrap();
-    facts.iter().for_each(|fact| evolve(&mut cluster, fact));
+    let (records, _) = decide(&cluster, &add(&[("Customer", ValueType::Keyword.api())]), &stamp).unwrap();
+    records.iter().for_each(|record| evolve(&mut cluster, record));
     let features = Features {
         capabilities: Capabilities { eager_workflow_start: true, ..Default::default() },
         schedules: false,

@@ -1,4 +1,4 @@
-//! Stories of queues that operators have set rates and weights for.
+//! Scenarios of queues that operators have set rates and weights for.
 
 use std::collections::BTreeMap;
 
@@ -51,9 +51,9 @@ fn what_is_set_stays_until_it_is_taken_away() {
     for (second, request) in requests.into_iter().enumerate() {
         let limits = Limits::default();
         let stamp = Stamp::new(Time(1_000_000_000 * second as i64), 0, &limits);
-        let (facts, _) = decide(&cluster, &configure(request), &stamp).unwrap();
-        for fact in decode_facts(&encode_facts(&facts)).unwrap() {
-            evolve(&mut cluster, &fact);
+        let (records, _) = decide(&cluster, &configure(request), &stamp).unwrap();
+        for record in decode_records(&encode_records(&records)).unwrap() {
+            evolve(&mut cluster, &record);
         }
         assert_eq!(Cluster::of_rows(1, rows::whole(&cluster).values()).unwrap(), cluster);
     }
@@ -68,7 +68,7 @@ fn what_is_set_stays_until_it_is_taken_away() {
     assert_eq!(settings.key_rate, Some(set(Some(2.0), 1)));
     assert_eq!(settings.weights, BTreeMap::from([("b".to_owned(), 4.0)]));
     assert!(cluster.task_queue("n", "q", TaskQueueType::Workflow).is_none(), "each type has its own");
-    evolve(&mut cluster, &Fact::NamespacePurged { id: "n".into() });
+    evolve(&mut cluster, &Record::NamespacePurged { id: "n".into() });
     assert!(cluster.task_queues.is_empty(), "they go with their namespace");
 }
 
@@ -81,8 +81,8 @@ fn the_number_of_weights_is_bounded() {
     let limits = Limits::default();
     let stamp = Stamp::new(Time(0), 0, &limits);
     let mut cluster = Cluster::initial(1);
-    let (facts, _) = decide(&cluster, &configure(many(0, 1_000)), &stamp).unwrap();
-    facts.iter().for_each(|fact| evolve(&mut cluster, fact));
+    let (records, _) = decide(&cluster, &configure(many(0, 1_000)), &stamp).unwrap();
+    records.iter().for_each(|record| evolve(&mut cluster, record));
     assert!(decide(&cluster, &configure(many(0, 1_000)), &stamp).is_ok());
     let text = |request| format!("{:?}", decide(&cluster, &configure(request), &stamp).unwrap_err());
     assert!(text(many(1_000, 1_001)).contains("exceeding maximum key size"));

@@ -12,29 +12,29 @@ use super::{
 use crate::{
     base::{
         key::RunKey,
-        planted::{self, Bug},
+        mutant::{self, Bug},
         reject::Reject,
         shared::Shared,
         stamp::Stamp,
         time::Time,
     },
-    runs::{
+    entity::entry::Part,
+    workflow::{
+        apply::evolve,
         decide::{
             self, Before, deliver,
             start::{self, StartDecided},
             update::{self, WithStart},
         },
-        evolve::evolve,
         execution::Execution,
-        fact::{Change, Fact, Record},
-        message::{self, Body, Message, Outcome, Subject},
+        message::{self, Body, Entity, Message, Outcome},
+        record::{Change, InternalRecord, Record},
         reply::Reply,
         request::{ActivityRef, Request},
         run_rows, set_back,
         turn::{NewRun, Turn},
         volatile::Volatile,
     },
-    subject::entry::Part,
 };
 
 /// The changes of one turn.
@@ -55,7 +55,7 @@ impl RunChanges {
     fn entry(&mut self, run: &RunKey, version: u64) -> &mut Change {
         let position = self.list.iter().position(|change| change.run.run_id == run.run_id);
         let position = position.unwrap_or_else(|| {
-            self.list.push(Change { run: run.clone(), version, facts: Vec::new(), prepared: None });
+            self.list.push(Change { run: run.clone(), version, records: Vec::new(), prepared: None });
             self.list.len() - 1
         });
         &mut self.list[position]
@@ -66,7 +66,7 @@ impl RunChanges {
 #[derive(Debug)]
 struct Base {
     execution: Shared<Execution>,
-    /// So many of the run's facts, kept for the change or waiting for one, are folded already.
+    /// So many of the run's records, kept for the change or waiting for one, are folded already.
     folded: usize,
 }
 
@@ -78,10 +78,10 @@ fn tells_nothing_new(reply: &Reply) -> bool {
     matches!(reply, Reply::WorkflowTask(_) | Reply::ActivityTask(_) | Reply::TaskGone)
 }
 
-/// A refusal whose reasons were written down is an answer of the engine, and an error for the caller.
+/// A rejection whose reasons were written down is an answer of the engine, and an error for the caller.
 fn for_caller(outcome: Result<Reply, Reject>) -> Result<Reply, Reject> {
     match outcome? {
-        Reply::Refused(reject) => Err(reject),
+        Reply::Rejected(reject) => Err(reject),
         Reply::HeartbeatTimedOut => Err(Reject::NotFound("workflow task heartbeat timeout".into())),
         reply => Ok(reply),
     }
@@ -96,9 +96,9 @@ impl Batch<RunChanges> {
         stamp: &Stamp<'_>,
         world: &dyn World,
     ) {
-        let had = self.weight.facts();
+        let had = self.weight.records();
         let outcome = self.decide(workflow, call, request, stamp, world).transpose();
-        if request.is_waited_for() && self.weight.facts() > had {
+        if request.is_waited_for() && self.weight.records() > had {
             self.kinds.push(request.kind());
         }
         let (Some(call), Some(outcome)) = (call, outcome) else { return };
@@ -193,7 +193,8 @@ impl Batch<RunChanges> {
         let mut turn = self.turn(run_id, run, stamp);
         match decide::decide(&mut turn, call, request) {
             Ok(_) if let Some(reason) = decide::outgrown(&turn, &before) => {
-                run.execution = if turn.facts.is_empty() { turn.execution } else { self.replay(run_id, run) };
+                run.execution =
+                    if turn.records.is_empty() { turn.execution } else { self.replay(run_id, run) };
                 let mut turn = self.turn(run_id, run, stamp);
                 let reply = decide::end_outgrown(&mut turn, reason);
                 self.take(workflow, turn, false);
@@ -212,9 +213,10 @@ impl Batch<RunChanges> {
                 Ok(reply)
             }
             Err(reject) => {
-                // A verb refuses before it adds anything. One that does not is a bug, and must not leave
+                // A verb rejects before it adds anything. One that does not is a bug, and must not leave
                 // behind what is in no entry.
-                let as_it_was = if turn.facts.is_empty() { turn.execution } else { self.replay(run_id, run) };
+                let as_it_was =
+                    if turn.records.is_empty() { turn.execution } else { self.replay(run_id, run) };
                 run.execution = as_it_was;
                 Err(reject)
             }
@@ -225,20 +227,20 @@ impl Batch<RunChanges> {
     /// that a thousand requests in one batch do not copy a growing state a thousand times.
     fn turn<'a>(&mut self, run_id: &Arc<str>, run: &mut Run, stamp: &'a Stamp<'a>) -> Turn<'a> {
         if !self.changes.bases.contains_key(run_id) {
-            let folded = self.changes.get(run_id).map_or(0, |change| change.facts.len()) + run.soft.len();
+            let folded = self.changes.get(run_id).map_or(0, |change| change.records.len()) + run.soft.len();
             self.changes.bases.insert(run_id.clone(), Base { execution: run.execution.clone(), folded });
         }
         let lent = std::mem::replace(&mut run.execution, LENT.clone());
         Turn::new(stamp, lent, run.volatile.clone())
     }
 
-    /// The state as this batch's facts have it so far.
+    /// The state as this batch's records have it so far.
     fn replay(&self, run_id: &str, run: &Run) -> Shared<Execution> {
         let Some(base) = self.changes.bases.get(run_id) else { return run.execution.clone() };
         let mut execution = base.execution.clone();
         let change = self.changes.get(run_id);
-        let kept = change.map_or(&[][..], |change| &change.facts);
-        kept.iter().chain(&run.soft).skip(base.folded).for_each(|fact| evolve(&mut execution, fact));
+        let kept = change.map_or(&[][..], |change| &change.records);
+        kept.iter().chain(&run.soft).skip(base.folded).for_each(|record| evolve(&mut execution, record));
         if change.is_some_and(|change| change.version == execution.version) {
             execution.version += 1;
             execution.state_transitions += 1;
@@ -250,17 +252,17 @@ impl Batch<RunChanges> {
         workflow.runs.get(run_id).is_none_or(|run| self.replay(run_id, run) == run.execution)
     }
 
-    /// Gives each change the state that it leads to. Facts that waited travel with it.
+    /// Gives each change the state that it leads to. Records that waited travel with it.
     pub(super) fn seal(&mut self, workflow: &mut Workflow) -> Option<Part> {
         for change in &mut self.changes.list {
             let Some(run) = workflow.runs.get_mut(&change.run.run_id) else { continue };
             self.weight.add(&run.soft);
-            change.facts.append(&mut run.soft);
+            change.records.append(&mut run.soft);
             run.soft_since = None;
             change.prepared = Some(run.execution.arc());
         }
-        if planted::is(Bug::ReplyBeforeCommit)
-            || (planted::is(Bug::ReadWithoutBarrier) && self.changes.list.is_empty())
+        if mutant::is(Bug::ReplyBeforeCommit)
+            || (mutant::is(Bug::ReadWithoutBarrier) && self.changes.list.is_empty())
         {
             self.at_once.append(&mut self.replies);
         }
@@ -280,7 +282,7 @@ impl Batch<RunChanges> {
         let outcome = |outcome| Ok(Some(Reply::Message(outcome)));
         if let Body::StartChild(start) = &message.body {
             let is_there = workflow.load(&start.run_id, world).is_some();
-            if is_there && !planted::is(Bug::ChildStartedTwice) {
+            if is_there && !mutant::is(Bug::ChildStartedTwice) {
                 return outcome(Outcome::Started { run_id: start.run_id.clone() });
             }
             let current = current_turn(workflow, stamp);
@@ -311,7 +313,7 @@ impl Batch<RunChanges> {
         self.decide_run(workflow, &run_id, call.unwrap_or_default(), &request, stamp)
     }
 
-    /// Facts that waited for a change to travel with have waited long enough.
+    /// Records that waited for a change to travel with have waited long enough.
     fn harden(&mut self, workflow: &mut Workflow, run_id: &Arc<str>, now: Time) {
         let Some(run) = workflow.runs.get_mut(run_id) else { return };
         let late = run.soft_until().is_some_and(|until| until <= now);
@@ -329,7 +331,7 @@ impl Batch<RunChanges> {
             .is_some_and(|run| set_back::is_ahead(run.execution.world_time(run.execution.latest), stamp.now))
             && let Some(mut turn) = current_turn(workflow, stamp)
         {
-            turn.record(Record::SetBack(turn.now()));
+            turn.record(InternalRecord::SetBack(turn.now()));
             self.take(workflow, turn, false);
         }
         let Some(run) = workflow.current.as_ref().and_then(|current| workflow.runs.get(current)) else {
@@ -349,7 +351,7 @@ impl Batch<RunChanges> {
             decide::settle(turn);
             prove_turn(turn)?;
         }
-        prove(new.as_ref().map_or(&[][..], |new| &new.facts[..]))?;
+        prove(new.as_ref().map_or(&[][..], |new| &new.records[..]))?;
         if let Some(turn) = current {
             self.take(workflow, turn, false);
         }
@@ -361,20 +363,20 @@ impl Batch<RunChanges> {
 
     /// Takes over what a turn decided.
     pub(super) fn take(&mut self, workflow: &mut Workflow, turn: Turn<'_>, soft: bool) {
-        let Turn { execution, volatile, facts, answers, successor, stamp, .. } = turn;
+        let Turn { execution, volatile, records, answers, successor, stamp, .. } = turn;
         self.replies.extend(answers);
-        if facts.is_empty() || soft {
+        if records.is_empty() || soft {
             let run_id = execution.key().run_id.clone();
             if let Some(run) = workflow.runs.get_mut(&run_id) {
                 run.volatile = volatile;
                 run.execution = execution;
-                if !facts.is_empty() {
-                    run.soft.extend(facts);
+                if !records.is_empty() {
+                    run.soft.extend(records);
                     run.soft_since.get_or_insert(stamp.now);
                 }
             }
         } else {
-            self.keep(workflow, execution, volatile, facts);
+            self.keep(workflow, execution, volatile, records);
         }
         if let Some(new) = successor {
             self.begin(workflow, *new);
@@ -385,32 +387,32 @@ impl Batch<RunChanges> {
         let run_id = new.execution.key().run_id.clone();
         // The old run closes in this entry, and nothing of it is needed beyond the tables.
         if let Some(previous) = workflow.current.replace(run_id.clone()) {
-            let follows = Fact::Record(Record::Follows(previous.to_string()));
+            let follows = Record::Internal(InternalRecord::Follows(previous.to_string()));
             evolve(&mut new.execution, &follows);
-            new.facts.push(follows);
+            new.records.push(follows);
         }
         workflow.runs.insert(run_id, Run::new(LENT.clone(), Volatile::default()));
-        self.keep(workflow, new.execution, new.volatile, new.facts);
+        self.keep(workflow, new.execution, new.volatile, new.records);
     }
 
-    /// Adds facts to the run's change of this batch, and makes the state the one to decide on next.
+    /// Adds records to the run's change of this batch, and makes the state the one to decide on next.
     pub(super) fn keep(
         &mut self,
         workflow: &mut Workflow,
         mut execution: Shared<Execution>,
         volatile: Volatile,
-        facts: Vec<Fact>,
+        records: Vec<Record>,
     ) {
         let key = execution.key().clone();
         let Some(run) = workflow.runs.get_mut(&key.run_id) else { return };
         let before = self.changes.bases.get(&key.run_id).map_or(&run.execution, |base| &base.execution);
         self.weigh_run(&key.run_id, run_rows::output_bytes(before, &execution));
         let change = self.changes.entry(&key, execution.version);
-        let added = change.facts.len();
-        change.facts.append(&mut run.soft);
+        let added = change.records.len();
+        change.records.append(&mut run.soft);
         run.soft_since = None;
-        change.facts.extend(facts);
-        self.weight.add(&change.facts[added..]);
+        change.records.extend(records);
+        self.weight.add(&change.records[added..]);
         if execution.version == change.version {
             execution.version += 1;
             execution.state_transitions += 1;
@@ -431,8 +433,8 @@ fn has_taken_over(execution: &Execution, message: &Message) -> bool {
 
 /// Proves that what was decided of a run, and of the one that follows it, can be in the log.
 fn prove_turn(turn: &Turn<'_>) -> Result<(), Reject> {
-    prove(&turn.facts)?;
-    prove(turn.successor.as_ref().map_or(&[][..], |new| &new.facts[..]))
+    prove(&turn.records)?;
+    prove(turn.successor.as_ref().map_or(&[][..], |new| &new.records[..]))
 }
 
 pub(super) fn current_turn<'a>(workflow: &Workflow, stamp: &'a Stamp<'a>) -> Option<Turn<'a>> {
@@ -449,11 +451,11 @@ fn is_soft(request: &Request, execution: &Execution) -> bool {
     match request {
         Request::TakeActivityTask(take) => {
             execution.activities.get(&take.scheduled_event_id).is_some_and(|activity| {
-                planted::is(Bug::OnceNotDurable)
+                mutant::is(Bug::OnceNotDurable)
                     || !decide::activity::must_be_durable_before_dispatch(activity)
             })
         }
-        Request::Delivered { subject: Subject::ChildOfClosed(_) | Subject::Parent, .. } => true,
+        Request::Delivered { entity: Entity::ChildOfClosed(_) | Entity::Parent, .. } => true,
         _ => false,
     }
 }

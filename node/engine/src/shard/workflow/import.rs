@@ -7,13 +7,13 @@ use super::{
 };
 use crate::{
     base::{reject::Reject, stamp::Stamp},
-    runs::{
+    workflow::{
+        apply::evolve,
         decide::{
             import::{self, Import},
             reset,
         },
-        evolve::evolve,
-        fact::{Fact, Record},
+        record::{InternalRecord, Record},
         reply::Reply,
         turn::Turn,
         volatile::Volatile,
@@ -30,7 +30,7 @@ impl Batch<RunChanges> {
     ) -> Result<Reply, Reject> {
         let key = workflow.key.run(&import.run_id);
         let mut new = import::begin(stamp, key.clone(), import)?;
-        prove(&new.facts)?;
+        prove(&new.records)?;
         if let Some(run) = workflow.load(&key.run_id, world) {
             if run.execution.deleted {
                 return Err(Reject::Unavailable("the run is being deleted, please retry".into()));
@@ -43,7 +43,7 @@ impl Batch<RunChanges> {
         if let Some(current) = current.as_ref().filter(|current| current.is_running() && run.is_running()) {
             return Err(Reject::AlreadyExists(format!("the run {} has this workflow id", current.run_id())));
         }
-        // The source goes on without workers: after a time-out it has retries and cron runs of its own.
+        // The source goes on without workers: after a timeout it has retries and cron runs of its own.
         let chain = &run.start.first_execution_run_id;
         let of_chain =
             current.as_ref().filter(|it| !chain.is_empty() && it.start.first_execution_run_id == *chain);
@@ -79,14 +79,14 @@ impl Batch<RunChanges> {
         }
         if is_superseded && is_chain_here {
             // The parent hears of the end of the run that is here.
-            let told = Fact::Record(Record::ParentTold);
+            let told = Record::Internal(InternalRecord::ParentTold);
             evolve(&mut new.execution, &told);
-            new.facts.push(told);
+            new.records.push(told);
         }
         if is_superseded {
-            new.facts.push(Fact::Record(Record::Superseded));
+            new.records.push(Record::Internal(InternalRecord::Superseded));
             workflow.runs.insert(key.run_id, Run::new(new.execution.clone(), Volatile::default()));
-            self.keep(workflow, new.execution, new.volatile, new.facts);
+            self.keep(workflow, new.execution, new.volatile, new.records);
         } else {
             self.begin(workflow, new);
         }

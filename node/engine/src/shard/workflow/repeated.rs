@@ -11,10 +11,10 @@ use std::{sync::Arc, time::Duration};
 use super::{super::World, Workflow};
 use crate::{
     base::{
-        planted::{self, Bug},
+        mutant::{self, Bug},
         time::Time,
     },
-    runs::{
+    workflow::{
         decide::start,
         execution::Execution,
         message::{Body, Message},
@@ -28,7 +28,7 @@ const CLIENTS_REPEAT_FOR: Duration = Duration::from_secs(5 * 60);
 /// So many earlier runs are asked for a client.
 const RUNS_ASKED_MAX: usize = 16;
 /// How far the clocks of nodes may lie apart where it matters for what was heard before.
-const CLOCKS_APART_MAX: Duration = Duration::from_secs(60);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Whether an earlier run has heard this message, which its sender repeats because the answer was lost. Only
 /// runs that were there after it was first sent can have.
@@ -38,7 +38,7 @@ pub(super) fn was_heard(workflow: &Workflow, run_id: &str, message: &Message, wo
         Body::Cancel { request, since, .. } => (&request.request_id, *since),
         _ => return false,
     };
-    if message.to_run == run_id || planted::is(Bug::MessageHeardTwice) {
+    if message.to_run == run_id || mutant::is(Bug::MessageHeardTwice) {
         return false;
     }
     earlier_runs(workflow, run_id, since, world)
@@ -48,7 +48,7 @@ pub(super) fn was_heard(workflow: &Workflow, run_id: &str, message: &Message, wo
 /// What an earlier run has answered to this request of a client.
 pub(super) fn answer(workflow: &Workflow, request: &Request, now: Time, world: &dyn World) -> Option<Reply> {
     let current = workflow.current.as_deref()?;
-    if planted::is(Bug::RepetitionUnseen) {
+    if mutant::is(Bug::RepetitionUnseen) {
         return None;
     }
     let means_current = |execution: &Option<everlog_proto::api::common::v1::WorkflowExecution>| {
@@ -104,7 +104,7 @@ fn earlier_runs<'a>(
     let mut next = known(run_id);
     std::iter::from_fn(move || {
         let run = next.take()?;
-        if run.start_time + CLOCKS_APART_MAX < since || run.origin.previous_run_id.is_empty() {
+        if run.start_time + CLOCK_SKEW_MAX < since || run.origin.previous_run_id.is_empty() {
             return None;
         }
         let previous = &run.origin.previous_run_id;

@@ -13,14 +13,14 @@ use super::{
 };
 use crate::{
     base::{codec::Proto, key::RunKey, reject::Reject, stamp::Stamp},
-    runs::{
+    workflow::{
         decide::{
             self,
             reset::{self, Base, Reapplied},
         },
         execution::Execution,
-        fact::{Event, Fact},
         message::{self, Outcome},
+        record::{Event, Record},
         reply::Reply,
         request::ResetTo,
         turn::Turn,
@@ -73,7 +73,7 @@ impl Batch<RunChanges> {
             events: self.events(base_state.key(), world),
         };
         if is_current {
-            base.events.extend(events_of(&current.facts).cloned());
+            base.events.extend(events_of(&current.records).cloned());
         }
         reset::check(&base, request)?;
         if current.execution.origin.request_id == request.request_id {
@@ -88,12 +88,12 @@ impl Batch<RunChanges> {
             behind.extend(&chain);
         } else if is_current {
             // What was waiting for its place when the run was ended is looked at in any case.
-            behind.extend(events_of(&current.facts));
+            behind.extend(events_of(&current.records));
         }
         let new_run_id = stamp.run_id();
         let behind = Reapplied { events: behind, excluded: &excluded };
         let new = reset::begin(stamp, &base, request, &new_run_id, behind)?;
-        prove(&new.facts)?;
+        prove(&new.records)?;
         if was_running {
             decide::update::fail_left_out(&mut current, &new.execution);
         }
@@ -157,7 +157,7 @@ impl Batch<RunChanges> {
             let run_id = find_run(workflow, &run_id, world)?;
             behind.extend(self.events(&workflow.key.run(&run_id), world));
             if *current.execution.key().run_id == *run_id {
-                behind.extend(events_of(&current.facts).cloned());
+                behind.extend(events_of(&current.records).cloned());
             }
             next = continued_by(behind.last());
             if behind.len() > BEHIND_EVENTS_MAX {
@@ -173,7 +173,7 @@ impl Batch<RunChanges> {
     /// The events of a run, with those that this batch has added.
     pub(super) fn events(&self, run: &RunKey, world: &dyn World) -> Vec<Event> {
         let mut events = world.history(run, 1);
-        let added = self.changes.get(&run.run_id).map(|change| &change.facts[..]).unwrap_or_default();
+        let added = self.changes.get(&run.run_id).map(|change| &change.records[..]).unwrap_or_default();
         events.extend(events_of(added).cloned());
         events
     }
@@ -210,10 +210,10 @@ fn last_of_chain(workflow: &Workflow, first_run_id: &str, world: &dyn World) -> 
     last.filter(|run| !run.deleted && run.new_run_id.is_empty() && !run.is_ended_by_reset())
 }
 
-fn events_of(facts: &[Fact]) -> impl Iterator<Item = &Event> {
-    facts.iter().filter_map(|fact| match fact {
-        Fact::Event(event) | Fact::Flushed(event) => Some(event),
-        Fact::Record(_) => None,
+fn events_of(records: &[Record]) -> impl Iterator<Item = &Event> {
+    records.iter().filter_map(|record| match record {
+        Record::Event(event) | Record::Flushed(event) => Some(event),
+        Record::Internal(_) => None,
     })
 }
 

@@ -7,7 +7,7 @@ use everlog_client::{
     codec::{CodecError, Payload, PayloadCodec},
     prelude::*,
 };
-use steps::{Program, add_one, beat, leave, lengthen, program, refuse, stumble};
+use steps::{Program, add_one, beat, leave, lengthen, program, reject, stumble};
 
 /// Writes the bytes of a value backwards.
 struct Reversed;
@@ -56,7 +56,7 @@ async fn work(queue: &str, is_sealed: bool) -> Result<()> {
         .workflow(program)
         .activity(add_one)
         .activity(stumble)
-        .activity(refuse)
+        .activity(reject)
         .activity(leave)
         .activity(beat)
         .activity(lengthen)

@@ -32,8 +32,8 @@ pub(crate) async fn stumble(acx: &Acx, value: i64) -> Result<i64> {
 }
 
 #[activity(start_to_close = "20s")]
-pub(crate) async fn refuse(_value: i64) -> Result<i64> {
-    Err(refusal())
+pub(crate) async fn reject(_value: i64) -> Result<i64> {
+    Err(rejection())
 }
 
 #[activity(start_to_close = "1h")]
@@ -55,8 +55,8 @@ pub(crate) async fn lengthen(kind: Protobuf<WorkflowType>) -> Result<Protobuf<Wo
     Ok(Protobuf(WorkflowType { name: kind.0.name + "c" }))
 }
 
-fn refusal() -> Error {
-    Error::permanent("refused").with_kind("Refused")
+fn rejection() -> Error {
+    Error::permanent("rejected").with_kind("Rejected")
 }
 
 /// A failure that the step expects is worth ten.
@@ -88,7 +88,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Resu
         "calls" => sum(cx.join_all((0..3).map(|n| cx.call(add_one, value + n))).await)?,
         "window" => sum(cx.each(0..6, 2, |n| cx.call(add_one, value + n)).await)?,
         "call_retried" => cx.call(stumble, value).await?,
-        "call_failing" => value + ten_if(cx.call(refuse, value).await, "Refused"),
+        "call_failing" => value + ten_if(cx.call(reject, value).await, "Rejected"),
         "call_unserved" => {
             let call = cx.call(add_one, value).queue("nobody").schedule_to_start(SHORT);
             value + ten_if(call.await, "TimeoutScheduleToStart")
@@ -106,7 +106,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Resu
         "local" => cx.local(add_one, value).await?,
         "locals" => sum(cx.join_all((0..3).map(|n| cx.local(add_one, value + n))).await)?,
         "local_retried" => cx.local(stumble, value).await?,
-        "local_failing" => value + ten_if(cx.local(refuse, value).await, "Refused"),
+        "local_failing" => value + ten_if(cx.local(reject, value).await, "Rejected"),
         "patch" => value + i64::from(cx.patched("new")),
         "patch_deprecated" => {
             cx.deprecate_patch("old");
@@ -122,7 +122,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Resu
         }
         "child" => child("call").await?,
         "children" => sum(cx.join_all(["call", "sleep", "local"].map(child)).await)?,
-        "child_failing" => value + ten_if(child("fail").await, "Refused"),
+        "child_failing" => value + ten_if(child("fail").await, "Rejected"),
         "child_continued" => child("call continue call").await?,
         "child_signalled" => {
             let mut child = child("signal");
@@ -149,15 +149,15 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Resu
         "signal_nobody" => value + ten_if(cx.workflow("nobody").send(5).await, "NotFound"),
         "nexus" => nexus("at_once", "call").await?,
         "nexus_workflow" => nexus("by_workflow", "sleep call").await?,
-        "nexus_failing" => value + ten_if(nexus("by_workflow", "fail").await, "Refused"),
+        "nexus_failing" => value + ten_if(nexus("by_workflow", "fail").await, "Rejected"),
         "signal" => value + inbox.recv().await?,
         "signal_in_time" => value + cx.timeout(LONG, inbox.recv()).await??,
         "signal_never" => value + cx.timeout(SHORT, inbox.recv()).await.unwrap_or(Ok(10))?,
-        "update" | "update_refused" | "update_slow" | "update_failing" => {
+        "update" | "update_rejected" | "update_slow" | "update_failing" => {
             let (more, reply) = updates.recv().await?;
             let more = if name == "update_slow" { cx.call(add_one, more).await? } else { more };
             if more == 0 {
-                reply.fail(&refusal())
+                reply.fail(&rejection())
             } else {
                 reply.send(more)
             }
@@ -171,7 +171,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Resu
             slept.map(|()| value)?
         }
         "continue" => match cx.continue_as_new(program, at).await {},
-        "fail" => return Err(refusal()),
+        "fail" => return Err(rejection()),
         _ => panic!("there is no step {name}"),
     })
 }

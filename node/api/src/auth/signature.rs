@@ -1,0 +1,91 @@
+//! Signatures of the tokens that workers and Nexus handlers get: HMAC-SHA256 under a key of the cluster.
+//!
+//! All that a token says can be read in a history. Only the signature shows that its bearer was given the task.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use everlog_engine::{
+    base::token::TaskToken,
+    cluster::Cluster,
+    workflow::nexus::callback::{OperationRef, SIGNATURE_MARK},
+};
+use ring::hmac;
+
+const SIGNATURE_BYTES: usize = 32;
+
+/// Signs and verifies. Each kind of token begins with its own letter, so none passes for another.
+pub struct Signer(hmac::Key);
+
+impl Signer {
+    pub fn of(cluster: &Cluster) -> Signer {
+        Signer(hmac::Key::new(hmac::HMAC_SHA256, &cluster.signing_key.0))
+    }
+
+    /// Appends the signature to an encoded task token.
+    pub fn sign(&self, token: &mut Vec<u8>) {
+        let signature = hmac::sign(&self.0, token);
+        token.extend(signature.as_ref());
+    }
+
+    /// None unless this cluster has made it.
+    pub fn task_token(&self, signed: &[u8]) -> Option<TaskToken> {
+        let (token, signature) = signed.split_last_chunk::<SIGNATURE_BYTES>()?;
+        hmac::verify(&self.0, token, signature).ok()?;
+        TaskToken::decode(token).ok()
+    }
+
+    /// The value of the header with which a handler completes an operation.
+    pub fn callback_token(&self, operation: &OperationRef) -> String {
+        let token = operation.encode();
+        let signature = URL_SAFE_NO_PAD.encode(hmac::sign(&self.0, token.as_bytes()));
+        format!("{token}{SIGNATURE_MARK}{signature}")
+    }
+
+    pub fn has_signed(&self, callback_token: &str) -> bool {
+        callback_token.split_once(SIGNATURE_MARK).is_some_and(|(token, signature)| {
+            let signature = URL_SAFE_NO_PAD.decode(signature).unwrap_or_default();
+            hmac::verify(&self.0, token.as_bytes(), &signature).is_ok()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_engine::{
+        base::{key::WorkflowKey, token::TokenTask},
+        cluster::SigningKey,
+    };
+
+    use super::*;
+
+    fn signer(key: u8) -> Signer {
+        let mut cluster = Cluster::initial(1);
+        cluster.signing_key = SigningKey([key; 32]);
+        Signer::of(&cluster)
+    }
+
+    #[test]
+    fn a_task_token_counts_only_as_it_was_signed() {
+        let token = |namespace| TaskToken {
+            run: WorkflowKey::new(namespace, "w").run("r"),
+            task: TokenTask::Nexus { id: 1 },
+        };
+        let mut signed = token("mine").encode();
+        signer(1).sign(&mut signed);
+        assert_eq!(signer(1).task_token(&signed), Some(token("mine")));
+        assert_eq!(signer(2).task_token(&signed), None);
+        let forged = [&token("other").encode(), &signed[signed.len() - SIGNATURE_BYTES..]].concat();
+        for bytes in [&forged, &token("mine").encode(), &signed[1..], &[]] {
+            assert_eq!(signer(1).task_token(bytes), None);
+        }
+    }
+
+    #[test]
+    fn a_callback_token_names_its_operation_with_and_without_a_signature() {
+        let operation = |id| OperationRef::on_its_own(WorkflowKey::new("n", "w").run("r"), id);
+        let signed = signer(1).callback_token(&operation("a"));
+        assert_eq!(OperationRef::decode(&signed), Some(operation("a")));
+        assert!(signer(1).has_signed(&signed) && !signer(2).has_signed(&signed));
+        let forged = signed.replace(&operation("a").encode(), &operation("b").encode());
+        assert!(!signer(1).has_signed(&forged) && !signer(1).has_signed(&operation("a").encode()));
+    }
+}

@@ -1,0 +1,446 @@
+//! Who may call what: the namespace of a call, its token, and how many calls there are.
+//!
+//! This precedes every other check, in the order of Temporal's interceptors, so an unknown
+//! namespace is reported before a missing field (common/rpc/interceptor/namespace_validator.go).
+
+use std::sync::Arc;
+
+use everlog_engine::base::{audit::Attempt, token::TaskToken};
+use everlog_proto::{
+    api::{enums::v1::NamespaceState, operatorservice::v1 as operator, workflowservice::v1::*},
+    events::v1::{ReadEventsRequest, UpdateEventLogRequest},
+    prost::Message,
+};
+use tonic::Status;
+
+use crate::{
+    Shared,
+    auth::Caller,
+    backend::Namespace,
+    call::{Call, Scope},
+    checks::{
+        quota::Resource,
+        rate::{Class, Waiting},
+    },
+    status,
+};
+
+/// A request about a namespace.
+pub(super) trait ApiRequest: Message + Default + Send + Sync + 'static {
+    fn namespace(&self) -> &str;
+
+    /// The task token, for requests that have the field.
+    fn task_token(&self) -> Option<&[u8]> {
+        None
+    }
+
+    /// Whether the answer may take as long as the caller waits.
+    fn waits(&self) -> bool {
+        false
+    }
+
+    fn class(&self) -> Class {
+        Class::Execution
+    }
+
+    /// Whether it asks for something that needs room on the disks, and that nobody works on yet.
+    fn is_new_work(&self) -> bool {
+        false
+    }
+
+    /// States of a namespace in which this may be asked.
+    fn allowed_states(&self) -> &'static [NamespaceState] {
+        &[NamespaceState::Registered, NamespaceState::Deprecated]
+    }
+}
+
+/// A request about a namespace itself.
+pub(super) trait NamespaceRequest: Message + Default {
+    /// Either may be empty.
+    fn name_and_id(&self) -> (&str, &str);
+}
+
+macro_rules! namespace_requests {
+    ($($request:ty $(: $id:ident)?,)*) => {
+        $(impl NamespaceRequest for $request {
+            fn name_and_id(&self) -> (&str, &str) {
+                (&self.namespace, [$(&*self.$id,)? ""][0])
+            }
+        })*
+    };
+}
+
+namespace_requests! {
+    RegisterNamespaceRequest,
+    DescribeNamespaceRequest: id,
+    UpdateNamespaceRequest,
+    DeprecateNamespaceRequest,
+    operator::DeleteNamespaceRequest: namespace_id,
+    operator::ListSearchAttributesRequest,
+    operator::AddSearchAttributesRequest,
+    operator::RemoveSearchAttributesRequest,
+}
+
+/// A task token counts for nothing by itself: its bearer needs the role in the namespace that it names.
+pub(super) async fn authorize(
+    call: &Call,
+    request: &impl ApiRequest,
+) -> Result<Option<Box<Attempt>>, Status> {
+    if request.task_token().is_some() && !call.shared.backend.cluster_state().signing_key.is_set() {
+        // A node that has just joined cannot verify a token yet.
+        call.shared.refresh().await?;
+    }
+    let bytes = request.task_token().filter(|_| matches!(call.caller, Caller::Checked { .. }));
+    let token = bytes.and_then(|bytes| call.shared.signer().task_token(bytes));
+    authorize_in(call, request.namespace(), token.as_ref().map_or("", |token| &token.workflow().namespace_id))
+        .await
+}
+
+/// Demands the method's role in each namespace that a request names, and in the cluster if it names none.
+pub(super) async fn authorize_in(call: &Call, name: &str, id: &str) -> Result<Option<Box<Attempt>>, Status> {
+    let check =
+        |name: &str| call.caller.check(&call.shared, call.need, Some(name).filter(|name| !name.is_empty()));
+    if id.is_empty() || matches!(call.caller, Caller::Trusted(_)) {
+        return check(name);
+    }
+    let of_id = match call.shared.namespace_by_id(id).await {
+        Ok(namespace) => namespace.name.clone(),
+        Err(status) if status.code() == tonic::Code::NotFound => String::new(),
+        Err(status) => return Err(status),
+    };
+    if !name.is_empty() && name != of_id {
+        check(name)?;
+    }
+    check(&of_id)
+}
+
+/// Lets a call in, or says why not.
+pub(super) async fn admit(call: Call, request: &impl ApiRequest) -> Result<(Scope, Option<Waiting>), Status> {
+    let shared = call.shared.clone();
+    let (namespace, token) = match request.task_token() {
+        Some(bytes) => namespace_of_token(&shared, request.namespace(), bytes).await?,
+        None => (namespace_of_name(&shared, request.namespace()).await?, None),
+    };
+    let allowed = request.allowed_states();
+    if !allowed.contains(&namespace.state) {
+        return Err(status::namespace_state(&namespace.name, namespace.state, allowed));
+    }
+    let mut waiting = None;
+    if !call.forwarded {
+        let api = shared.api(&namespace.name);
+        if request.waits() {
+            let counted = shared.rates.wait(&namespace.id, call.operation, api.waiting_calls_max);
+            waiting = Some(counted.ok_or_else(status::too_many_polls)?);
+        }
+        let class = request.class();
+        let rate = match class {
+            Class::Execution => api.rate(),
+            Class::Visibility => api.visibility_rate(),
+        };
+        if !shared.rates.admit(&namespace.id, class, rate, shared.backend.now()) {
+            return Err(status::rate_limited());
+        }
+        call.client.check()?;
+        if request.is_new_work() && shared.backend.is_short_of_room() {
+            return Err(status::no_room());
+        }
+        if let Some(connection) = &call.connection {
+            shared.quotas.connect(&namespace.id, connection, api.connections_max)?;
+        }
+        if request.is_new_work() {
+            shared.quotas.check(
+                &shared.backend,
+                &namespace.id,
+                Resource::StoredBytes,
+                api.stored_bytes_max,
+            )?;
+        }
+        // A start is what a deprecated namespace rejects.
+        if request.is_new_work() && allowed == STARTABLE {
+            shared.quotas.check(
+                &shared.backend,
+                &namespace.id,
+                Resource::OpenWorkflows,
+                api.open_workflows_max,
+            )?;
+        }
+    }
+    let limits = shared.dynamic.limits(&namespace);
+    Ok((Scope { call, namespace, limits, token }, waiting))
+}
+
+async fn namespace_of_name(shared: &Shared, name: &str) -> Result<Arc<Namespace>, Status> {
+    if name.is_empty() {
+        return Err(Status::invalid_argument("Namespace is empty."));
+    }
+    if name.len() > shared.dynamic.settings(name).limits.id_bytes_max {
+        return Err(Status::invalid_argument("Namespace length exceeds limit."));
+    }
+    shared.namespace(name).await
+}
+
+/// A token knows its namespace; the name in the request may be absent, and must not be another one.
+async fn namespace_of_token(
+    shared: &Shared,
+    name: &str,
+    bytes: &[u8],
+) -> Result<(Arc<Namespace>, Option<TaskToken>), Status> {
+    let named = if name.is_empty() { None } else { Some(namespace_of_name(shared, name).await?) };
+    if bytes.is_empty() {
+        return Err(Status::invalid_argument("Task token not set on request."));
+    }
+    let Some(token) = shared.signer().task_token(bytes) else {
+        return Err(super::foreign_token::rejection(shared, bytes).await);
+    };
+    let namespace = shared.namespace_by_id(&token.workflow().namespace_id).await?;
+    let differs = named.is_some_and(|named| named.id != namespace.id);
+    if differs && shared.api(&namespace.name).token_namespace_enforced {
+        return Err(Status::invalid_argument("Operation requested with a token from a different namespace."));
+    }
+    Ok((namespace, Some(token)))
+}
+
+macro_rules! requests {
+    ($($request:ty { $($more:item)* })*) => {
+        $(impl ApiRequest for $request {
+            fn namespace(&self) -> &str {
+                &self.namespace
+            }
+
+            $($more)*
+        })*
+    };
+}
+
+/// Starting is for namespaces that are not on their way out.
+const STARTABLE: &[NamespaceState] = &[NamespaceState::Registered];
+
+/// Whether a batch ends or deletes its targets. That frees space, so neither a full disk nor a quota rejects it.
+fn is_cleanup(operation: &start_batch_operation_request::Operation) -> bool {
+    use start_batch_operation_request::Operation::*;
+    matches!(
+        operation,
+        CancellationOperation(_)
+            | TerminationOperation(_)
+            | DeletionOperation(_)
+            | CancelActivitiesOperation(_)
+            | TerminateActivitiesOperation(_)
+            | DeleteActivitiesOperation(_)
+    )
+}
+
+requests! {
+    StartWorkflowExecutionRequest {
+        fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
+        fn is_new_work(&self) -> bool { true }
+    }
+    SignalWithStartWorkflowExecutionRequest {
+        fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
+        fn is_new_work(&self) -> bool { true }
+    }
+    SignalWorkflowExecutionRequest {
+        fn is_new_work(&self) -> bool { true }
+    }
+    RequestCancelWorkflowExecutionRequest {}
+    TerminateWorkflowExecutionRequest {}
+    DeleteWorkflowExecutionRequest {}
+    ResetStickyTaskQueueRequest {}
+    ResetWorkflowExecutionRequest {
+        fn is_new_work(&self) -> bool { true }
+    }
+    UpdateWorkflowExecutionOptionsRequest {}
+    QueryWorkflowRequest {
+        fn waits(&self) -> bool { true }
+    }
+    UpdateWorkflowExecutionRequest {
+        fn waits(&self) -> bool { true }
+        fn is_new_work(&self) -> bool { true }
+    }
+    PollWorkflowExecutionUpdateRequest {
+        fn waits(&self) -> bool { true }
+    }
+    ExecuteMultiOperationRequest {
+        fn waits(&self) -> bool { true }
+        fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
+        fn is_new_work(&self) -> bool { true }
+    }
+    DescribeWorkflowExecutionRequest {}
+    GetWorkflowExecutionHistoryRequest {
+        fn waits(&self) -> bool { self.wait_new_event }
+    }
+    GetWorkflowExecutionHistoryReverseRequest {}
+    PollWorkflowTaskQueueRequest {
+        fn waits(&self) -> bool { true }
+    }
+    PollActivityTaskQueueRequest {
+        fn waits(&self) -> bool { true }
+    }
+    PollNexusTaskQueueRequest {
+        fn waits(&self) -> bool { true }
+    }
+    RespondNexusTaskCompletedRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RespondNexusTaskFailedRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RespondWorkflowTaskCompletedRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RespondWorkflowTaskFailedRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RespondQueryTaskCompletedRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RecordActivityTaskHeartbeatRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RespondActivityTaskCompletedRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RespondActivityTaskFailedRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RespondActivityTaskCanceledRequest {
+        fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
+    }
+    RecordActivityTaskHeartbeatByIdRequest {}
+    RespondActivityTaskCompletedByIdRequest {}
+    RespondActivityTaskFailedByIdRequest {}
+    RespondActivityTaskCanceledByIdRequest {}
+    PauseActivityRequest {}
+    UnpauseActivityRequest {}
+    ResetActivityRequest {}
+    UpdateActivityOptionsRequest {}
+    PauseActivityExecutionRequest {}
+    UnpauseActivityExecutionRequest {}
+    ResetActivityExecutionRequest {}
+    UpdateActivityExecutionOptionsRequest {}
+    StartActivityExecutionRequest {
+        fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
+        fn is_new_work(&self) -> bool { true }
+    }
+    DescribeActivityExecutionRequest {
+        fn waits(&self) -> bool { !self.long_poll_token.is_empty() }
+    }
+    PollActivityExecutionRequest {
+        fn waits(&self) -> bool { true }
+    }
+    ListActivityExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    CountActivityExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    RequestCancelActivityExecutionRequest {}
+    TerminateActivityExecutionRequest {}
+    DeleteActivityExecutionRequest {}
+    StartNexusOperationExecutionRequest {
+        fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
+        fn is_new_work(&self) -> bool { true }
+    }
+    DescribeNexusOperationExecutionRequest {
+        fn waits(&self) -> bool { !self.long_poll_token.is_empty() }
+    }
+    PollNexusOperationExecutionRequest {
+        fn waits(&self) -> bool { true }
+    }
+    ListNexusOperationExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    CountNexusOperationExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    RequestCancelNexusOperationExecutionRequest {}
+    TerminateNexusOperationExecutionRequest {}
+    DeleteNexusOperationExecutionRequest {}
+    UpdateEventLogRequest {}
+    ReadEventsRequest {
+        fn waits(&self) -> bool { self.wait }
+    }
+    DescribeTaskQueueRequest {}
+    ListTaskQueuePartitionsRequest {}
+    UpdateTaskQueueConfigRequest {}
+    ShutdownWorkerRequest {}
+    RecordWorkerHeartbeatRequest {}
+    ListWorkersRequest {}
+    CountWorkersRequest {}
+    DescribeWorkerRequest {}
+    StartBatchOperationRequest {
+        fn is_new_work(&self) -> bool { !self.operation.as_ref().is_some_and(is_cleanup) }
+    }
+    StopBatchOperationRequest {}
+    DescribeBatchOperationRequest {}
+    ListBatchOperationsRequest {}
+    CreateWorkflowRuleRequest {}
+    DescribeWorkflowRuleRequest {}
+    DeleteWorkflowRuleRequest {}
+    ListWorkflowRulesRequest {}
+    TriggerWorkflowRuleRequest {}
+    PollWorkflowExecutionTimeSkippingRequest {
+        fn waits(&self) -> bool { true }
+    }
+    FetchWorkerConfigRequest {}
+    UpdateWorkerConfigRequest {}
+    ListArchivedWorkflowExecutionsRequest {}
+    PauseWorkflowExecutionRequest {}
+    UnpauseWorkflowExecutionRequest {}
+    ListWorkflowExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    ScanWorkflowExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    ListOpenWorkflowExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    ListClosedWorkflowExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    CreateScheduleRequest {
+        fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
+        fn is_new_work(&self) -> bool { true }
+    }
+    DescribeScheduleRequest {}
+    UpdateScheduleRequest {
+        fn is_new_work(&self) -> bool { true }
+    }
+    PatchScheduleRequest {}
+    DeleteScheduleRequest {}
+    ListScheduleMatchingTimesRequest {}
+    ListSchedulesRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    CountSchedulesRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    CountWorkflowExecutionsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    CreateWorkerDeploymentRequest {}
+    DescribeWorkerDeploymentRequest {}
+    ListWorkerDeploymentsRequest {
+        fn class(&self) -> Class { Class::Visibility }
+    }
+    DeleteWorkerDeploymentRequest {}
+    SetWorkerDeploymentManagerRequest {}
+    SetWorkerDeploymentCurrentVersionRequest {}
+    SetWorkerDeploymentRampingVersionRequest {}
+    CreateWorkerDeploymentVersionRequest {}
+    DescribeWorkerDeploymentVersionRequest {}
+    DeleteWorkerDeploymentVersionRequest {}
+    UpdateWorkerDeploymentVersionMetadataRequest {}
+    UpdateWorkerDeploymentVersionComputeConfigRequest {}
+    ValidateWorkerDeploymentVersionComputeConfigRequest {}
+    UpdateWorkerBuildIdCompatibilityRequest {}
+    GetWorkerBuildIdCompatibilityRequest {}
+    UpdateWorkerVersioningRulesRequest {}
+    GetWorkerVersioningRulesRequest {}
+    GetWorkerTaskReachabilityRequest {}
+    DescribeDeploymentRequest {}
+    ListDeploymentsRequest {}
+    GetDeploymentReachabilityRequest {}
+    GetCurrentDeploymentRequest {}
+    SetCurrentDeploymentRequest {}
+}

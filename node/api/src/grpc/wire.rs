@@ -1,0 +1,310 @@
+//! One gRPC request and its answer as bytes.
+//!
+//! The API's calls are unary: one message in, one out. Between the two the frontend needs the message as
+//! it came, because a call may have to go to another node, and wants to hand out answers that it put
+//! together from stored bytes. So messages are not decoded here. The texts of the rejections are those of
+//! the Go library that Temporal runs on; clients match some of them.
+
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, stream::BoxStream};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Frame;
+use tonic::{Status, body::Body};
+
+use crate::{
+    grpc::{gzip, held::Held},
+    status,
+};
+
+/// Smaller answers are not worth compressing.
+const COMPRESSED_BYTES_MIN: usize = 1 << 10;
+/// Most clients take 16 KiB of headers. A text of the length that Temporal allows fits, with its details.
+const HEADERS_BYTES_MAX: usize = 16_000;
+/// HTTP/2 counts so much for a header beside its name and value.
+const HEADER_BYTES: usize = 32;
+/// A message is preceded by a byte that says whether it is compressed, and four with its length.
+const PREFIX_BYTES: usize = 5;
+
+const GRPC_CONTENT_TYPE: &str = "application/grpc";
+const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// How the messages of one call are compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    Identity,
+    Gzip,
+}
+
+impl Encoding {
+    /// What the caller used, and will be answered in.
+    pub fn of(headers: &HeaderMap) -> Result<Encoding, Status> {
+        match headers.get(GRPC_ENCODING).map(HeaderValue::as_bytes) {
+            None | Some(b"" | b"identity") => Ok(Encoding::Identity),
+            Some(b"gzip") => Ok(Encoding::Gzip),
+            Some(other) => Err(Status::unimplemented(format!(
+                "grpc: Decompressor is not installed for grpc-encoding \"{}\"",
+                String::from_utf8_lossy(other)
+            ))),
+        }
+    }
+}
+
+/// Whether this is a gRPC request at all.
+pub fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    content_type.is_some_and(|value| value.starts_with(GRPC_CONTENT_TYPE.as_bytes()))
+}
+
+/// The one message of a request, whose bytes are counted as they come.
+pub async fn read(
+    body: Body,
+    encoding: Encoding,
+    bytes_max: usize,
+    held: &mut Held,
+) -> Result<Bytes, Status> {
+    let mut body = body;
+    let mut received = BytesMut::new();
+    let mut length = None;
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|status| Status::cancelled(status.to_string()))?;
+        let Ok(data) = frame.into_data() else { continue };
+        held.add(data.len())?;
+        received.extend_from_slice(&data);
+        if length.is_none() && received.len() >= PREFIX_BYTES {
+            length = Some(announced_length(&received, bytes_max)?);
+        }
+        if length.is_some_and(|length| received.len() > PREFIX_BYTES + length) {
+            return Err(Status::internal("grpc: a unary call carries one message"));
+        }
+    }
+    match length {
+        Some(length) if received.len() == PREFIX_BYTES + length => {}
+        _ => return Err(Status::internal("unexpected EOF")),
+    }
+    let mut message = received.freeze();
+    let prefix = message.split_to(PREFIX_BYTES);
+    match (prefix[0], encoding) {
+        (0, _) => Ok(message),
+        (1, Encoding::Gzip) => {
+            let message = decompress(&message, bytes_max)?;
+            held.add(message.len())?;
+            Ok(message)
+        }
+        (1, Encoding::Identity) => {
+            Err(Status::internal("grpc: compressed flag set with identity or empty encoding"))
+        }
+        (flag, _) => Err(Status::internal(format!("grpc: received unexpected payload format {flag}"))),
+    }
+}
+
+fn announced_length(received: &[u8], bytes_max: usize) -> Result<usize, Status> {
+    let length = u32::from_be_bytes([received[1], received[2], received[3], received[4]]) as usize;
+    if length > bytes_max {
+        let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
+        return Err(Status::resource_exhausted(text));
+    }
+    Ok(length)
+}
+
+fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
+    let decompressed = gzip::decompress(message, bytes_max).map_err(|error| {
+        Status::internal(format!("grpc: failed to decompress the received message: {error}"))
+    })?;
+    if decompressed.len() > bytes_max {
+        let text = format!("grpc: received message after decompression larger than max {bytes_max}");
+        return Err(Status::resource_exhausted(text));
+    }
+    Ok(decompressed.into())
+}
+
+/// The answer to a call that went well.
+pub fn answer(message: &Bytes, encoding: Encoding) -> Response<Body> {
+    let mut framed = Vec::with_capacity(PREFIX_BYTES + message.len());
+    framed.extend([0; PREFIX_BYTES]);
+    let compress = encoding == Encoding::Gzip && message.len() >= COMPRESSED_BYTES_MIN;
+    if compress {
+        gzip::compress(message, &mut framed);
+    } else {
+        framed.extend_from_slice(message);
+    }
+    let length = framed.len() - PREFIX_BYTES;
+    let Ok(announced) = u32::try_from(length) else {
+        return rejection(&Status::resource_exhausted(format!("grpc: message too large: {length} bytes")));
+    };
+    framed[0] = u8::from(compress);
+    framed[1..PREFIX_BYTES].copy_from_slice(&announced.to_be_bytes());
+
+    let trailers = async {
+        let mut trailers = HeaderMap::new();
+        trailers.insert(GRPC_STATUS, HeaderValue::from_static("0"));
+        Some(Ok(trailers))
+    };
+    let mut response = Response::new(Body::new(Full::new(Bytes::from(framed)).with_trailers(trailers)));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
+    headers.insert(GRPC_ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+    if encoding == Encoding::Gzip {
+        headers.insert(GRPC_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    response
+}
+
+/// The answer to a call with many messages, which end with an error.
+pub fn stream(messages: BoxStream<'static, Result<Bytes, Status>>) -> Response<Body> {
+    let frames = messages.map(|message| {
+        Ok::<_, Status>(match message {
+            Ok(message) => {
+                let length = (message.len() as u32).to_be_bytes();
+                Frame::data(Bytes::from([&[0][..], &length, &message].concat()))
+            }
+            Err(status) => {
+                let mut trailers = rejection(&status).into_parts().0.headers;
+                trailers.remove(CONTENT_TYPE);
+                Frame::trailers(trailers)
+            }
+        })
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
+    response
+}
+
+/// The answer to a call that is rejected. Its text and its details are headers: where they quote more than clients take,
+/// as Temporal does, the caller would lose the rejection and every other call on the connection.
+pub fn rejection(status: &Status) -> Response<Body> {
+    let mut response = status.clone().into_http();
+    let mut kept = HEADERS_BYTES_MAX;
+    while header_bytes(response.headers()) > HEADERS_BYTES_MAX && kept > 0 {
+        kept /= 2;
+        response = status::shortened(status, kept, kept).into_http();
+    }
+    response
+}
+
+fn header_bytes(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES).sum()
+}
+
+/// What a message that is no message is answered with.
+pub fn malformed(error: &prost::DecodeError) -> Status {
+    let reason = error.to_string();
+    let reason = if reason.contains("UTF-8") {
+        "string field contains invalid UTF-8"
+    } else {
+        "proto:\u{a0}cannot parse invalid wire-format data"
+    };
+    Status::internal(format!("grpc: error unmarshalling request: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+    use crate::grpc::held::HeldBytes;
+
+    fn held() -> Held {
+        HeldBytes::default().begin()
+    }
+
+    fn framed(flag: u8, message: &[u8]) -> Body {
+        let mut bytes = vec![flag];
+        bytes.extend((message.len() as u32).to_be_bytes());
+        bytes.extend(message);
+        Body::new(Full::new(Bytes::from(bytes)))
+    }
+
+    fn gzip(message: &[u8]) -> Vec<u8> {
+        let mut frame = Vec::new();
+        gzip::compress(message, &mut frame);
+        frame
+    }
+
+    #[tokio::test]
+    async fn a_message_may_be_as_large_as_the_limit_and_no_larger() {
+        for (length, allowed) in [(9, true), (10, true), (11, false)] {
+            let read = read(framed(0, &vec![7; length]), Encoding::Identity, 10, &mut held()).await;
+            assert_eq!(read.is_ok(), allowed, "{length}");
+            if let Err(status) = read {
+                assert_eq!(status.code(), Code::ResourceExhausted);
+                assert_eq!(status.message(), "grpc: received message larger than max (11 vs. 10)");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_small_message_may_not_blow_up() {
+        let bomb = gzip(&vec![0; 100_000]);
+        assert!(bomb.len() < 1000);
+        let read_bomb = read(framed(1, &bomb), Encoding::Gzip, 1000, &mut held()).await.unwrap_err();
+        assert_eq!(read_bomb.code(), Code::ResourceExhausted);
+        let read = read(framed(1, &gzip(&vec![5; 1000])), Encoding::Gzip, 1000, &mut held()).await.unwrap();
+        assert_eq!(read, vec![5; 1000]);
+    }
+
+    #[tokio::test]
+    async fn a_damaged_request_is_rejected() {
+        let rejected = [
+            (Body::empty(), Encoding::Identity),
+            (Body::new(Full::new(Bytes::from_static(&[0, 0, 0]))), Encoding::Identity),
+            (Body::new(Full::new(Bytes::from_static(&[0, 0, 0, 0, 9, 1]))), Encoding::Identity),
+            (Body::new(Full::new(Bytes::from_static(&[0, 0, 0, 0, 1, 1, 1]))), Encoding::Identity),
+            (framed(1, &gzip(b"x")), Encoding::Identity),
+            (framed(1, b"no gzip"), Encoding::Gzip),
+            (framed(7, b"x"), Encoding::Identity),
+        ];
+        for (body, encoding) in rejected {
+            assert_eq!(read(body, encoding, 100, &mut held()).await.unwrap_err().code(), Code::Internal);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_answer_is_compressed_if_the_request_was() {
+        for (length, encoding, flag) in [
+            (5000, Encoding::Identity, 0),
+            (5000, Encoding::Gzip, 1),
+            (COMPRESSED_BYTES_MIN - 1, Encoding::Gzip, 0),
+        ] {
+            let message = Bytes::from(vec![3; length]);
+            let response = answer(&message, encoding);
+            assert_eq!(response.headers().contains_key(GRPC_ENCODING), encoding == Encoding::Gzip);
+            let collected = response.into_body().collect().await.unwrap();
+            assert_eq!(collected.trailers().unwrap()[GRPC_STATUS], "0");
+            let bytes = collected.to_bytes();
+            assert_eq!(bytes[0], flag);
+            let again = read(Body::new(Full::new(bytes)), encoding, length, &mut held()).await.unwrap();
+            assert_eq!(again, message);
+        }
+    }
+
+    #[test]
+    fn a_rejection_fits_into_the_headers_that_clients_take() {
+        let text = |character: &str| character.repeat(4_000 / character.len());
+        let statuses = [
+            status::not_found(text("x")),
+            status::not_found(text("🦀")),
+            status::namespace_not_found(&text("{")),
+            Status::not_found("x".repeat(50_000)),
+        ];
+        for status in statuses {
+            let response = rejection(&status);
+            let bytes = header_bytes(response.headers());
+            assert!((2_000..=HEADERS_BYTES_MAX).contains(&bytes), "{bytes}");
+            let seen = Status::from_header_map(response.headers()).unwrap();
+            assert_eq!(seen.code(), Code::NotFound);
+            assert_eq!(seen.details().is_empty(), status.details().is_empty());
+        }
+    }
+
+    #[test]
+    fn an_unknown_compression_is_named() {
+        let mut headers = HeaderMap::new();
+        headers.insert(GRPC_ENCODING, HeaderValue::from_static("snappy"));
+        let status = Encoding::of(&headers).unwrap_err();
+        assert_eq!(status.code(), Code::Unimplemented);
+        assert_eq!(status.message(), "grpc: Decompressor is not installed for grpc-encoding \"snappy\"");
+    }
+}

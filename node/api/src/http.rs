@@ -1,0 +1,349 @@
+//! The public API over HTTP with JSON, as the API's annotations lay it out.
+//!
+//! The JSON becomes the bytes of a request, which then goes the way of every other ([`service::ask`]), and the
+//! answer's bytes become JSON again. `routes` says which method a path means, `request` puts its message
+//! together, `json` translates, `answer` writes what comes back. `nexus` serves the routes of Nexus.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use axum::{body::Body, response::IntoResponse as _};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use everlog_proto::{
+    OPENAPI_V2_JSON_GZ, OPENAPI_V3_YAML_GZ,
+    events::v1::ReadEventsResponse,
+    prost::{Message as _, Name as _},
+};
+use flate2::read::GzDecoder;
+use futures::StreamExt as _;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use percent_encoding::NON_ALPHANUMERIC;
+use prost_reflect::{DynamicMessage, Value};
+use tokio::{sync::mpsc, time::timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::{
+    Shared,
+    auth::{Caller, Need},
+    call,
+    grpc::{service, version::SERVER_VERSION},
+};
+use everlog_common::limits::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX};
+use everlog_common::tls::Remote;
+
+mod answer;
+mod events;
+mod json;
+mod nexus;
+mod request;
+mod routes;
+#[cfg(test)]
+mod scenarios;
+
+pub(super) use answer::Style;
+pub use events::json_of_event;
+pub(super) use request::{parameter, unescape};
+pub(super) use routes::POOL;
+use routes::{Found, ROUTES, Route};
+
+/// How long a request's body may take to arrive.
+const BODY_WAIT_MAX: Duration = Duration::from_secs(60);
+/// What a caller over HTTP is that does not say so.
+const CLIENT_NAME: &str = "temporal-server-http";
+/// Headers with this prefix are headers of the call.
+const CALL_HEADER_PREFIX: &str = "grpc-metadata-";
+/// Headers that are headers of the call without a prefix.
+const CALL_HEADERS: [&str; 3] = ["authorization", "client-name", "client-version"];
+
+/// The HTTP API of one node. A cheap handle.
+#[derive(Clone)]
+pub struct Http {
+    shared: Arc<Shared>,
+    /// Of the request that this copy answers.
+    remote: Remote,
+}
+
+impl Http {
+    pub(super) fn new(shared: Arc<Shared>) -> Http {
+        Http { shared, remote: Remote::default() }
+    }
+
+    pub(super) fn for_request(self, request: &Request<Body>) -> Http {
+        Http { remote: Remote::of(request.extensions()), ..self }
+    }
+
+    /// Who calls with these headers. Nothing is rejected or recorded.
+    pub(super) async fn caller(&self, headers: &HeaderMap) -> Option<Caller> {
+        Caller::authenticate(&self.shared, "", Need::Nothing, headers, &self.remote).await.ok()
+    }
+
+    pub(super) fn has_roles(&self) -> bool {
+        self.shared.authenticator.is_some()
+    }
+
+    /// Answers a request of the HTTP port.
+    pub async fn serve(self, request: Request<Body>) -> Response<Body> {
+        let site = request.headers().get("sec-fetch-site").map(HeaderValue::as_bytes);
+        if request.method() != Method::GET && matches!(site, Some(b"cross-site" | b"same-site")) {
+            // A page of another site must not act for whoever has it open. No other program says this.
+            let rejection = Status::permission_denied("requests from pages of other sites are rejected");
+            return answer::rejection(&rejection, Style::PLAIN);
+        }
+        if let Some(route) = nexus::Route::parse(request.method(), request.uri().path()) {
+            return nexus::serve(&self.shared, route, request).await;
+        }
+        match (request.method(), request.uri().path()) {
+            (&Method::GET, "/swagger.json" | "/api/v1/swagger.json") => {
+                document(OPENAPI_V2_JSON_GZ, "application/vnd.oai.openapi+json;version=2.0")
+            }
+            (&Method::GET, "/openapi.yaml" | "/api/v1/openapi.yaml") => {
+                document(OPENAPI_V3_YAML_GZ, "application/vnd.oai.openapi;version=3.0")
+            }
+            _ => {
+                let style = Style::negotiate(request.headers(), request.uri().query().unwrap_or_default());
+                let mut headers = call_headers(request.headers());
+                headers.entry("client-name").or_insert(HeaderValue::from_static(CLIENT_NAME));
+                headers.entry("client-version").or_insert(HeaderValue::from_static(SERVER_VERSION));
+                self.for_request(&request).call(request, headers, style).await
+            }
+        }
+    }
+
+    /// Calls the method that a request means, with the headers of a gRPC call.
+    pub(super) async fn call(
+        self,
+        request: Request<Body>,
+        headers: HeaderMap,
+        style: Style,
+    ) -> Response<Body> {
+        let path = request.uri().path().to_owned();
+        let (route, values) = match ROUTES.find(request.method(), &path) {
+            Found::Route(route, values) => (route, values),
+            Found::OtherVerb => {
+                return answer::rejection(&Status::unimplemented("Method Not Allowed"), style);
+            }
+            Found::Nothing => return answer::rejection(&Status::not_found("Not Found"), style),
+        };
+        if route.path == service::stream::PATH {
+            let query = request.uri().query().unwrap_or_default().to_owned();
+            let lines = self.stream(route, &values, &query, &headers, style).await;
+            return lines.unwrap_or_else(|status| answer::rejection(&status, style));
+        }
+        match self.asked(request, route, &values, &headers, style).await {
+            Ok(page) if route.output.name() == ReadEventsResponse::NAME => {
+                answer::of_json(events::json_of_page(&page.encode_to_vec(), style.writes_shorthand), style)
+            }
+            Ok(message) => answer::of_json(json::write(&message, style.writes_shorthand), style),
+            Err(status) => answer::rejection(&status, style),
+        }
+    }
+
+    /// A line of JSON for each page of events. An error ends them, as a line too.
+    async fn stream(
+        self,
+        route: &Route,
+        values: &[&str],
+        query: &str,
+        headers: &HeaderMap,
+        style: Style,
+    ) -> Result<Response<Body>, Status> {
+        let message = request::message(route, values, query, "", style.reads_shorthand)?.encode_to_vec();
+        let pages = service::stream::pages(self.shared, self.remote, headers, message.into()).await?;
+        let lines = pages.map(move |page| {
+            let line = match page {
+                Ok(page) => events::json_of_page(&page, style.writes_shorthand)?,
+                Err(status) => {
+                    let error =
+                        serde_json::json!({ "code": status.code() as i32, "message": status.message() });
+                    serde_json::json!({ "error": error }).to_string()
+                }
+            };
+            anyhow::Ok(line + "\n")
+        });
+        let headers =
+            [(header::CONTENT_TYPE, "application/x-ndjson"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+        Ok((headers, Body::from_stream(lines)).into_response())
+    }
+
+    /// All events of a run in one array, by the path of its history.
+    pub(super) async fn history(self, path: &str, headers: HeaderMap, style: Style) -> Response<Body> {
+        let (stream, parts) = mpsc::channel(1);
+        let path = path.to_owned();
+        tokio::spawn(async move {
+            let mut before = "[";
+            let mut next = String::new();
+            loop {
+                let (json, token) = match self.page(&format!("{path}{next}"), &headers, style).await {
+                    Ok(page) => page,
+                    Err(status) => {
+                        let error = serde_json::json!({ "error": status.to_string() });
+                        (vec![error.to_string()], String::new())
+                    }
+                };
+                for event in json {
+                    if stream.send(Ok::<_, Infallible>(format!("{before}{event}\n"))).await.is_err() {
+                        return;
+                    }
+                    before = ",";
+                }
+                if token.is_empty() {
+                    break;
+                }
+                let token: String = percent_encoding::utf8_percent_encode(&token, NON_ALPHANUMERIC).collect();
+                next = format!("&nextPageToken={token}");
+            }
+            let end = if before == "[" { "[]" } else { "]" };
+            let _ = stream.send(Ok(end.to_owned())).await;
+        });
+        let mut response = Response::new(Body::from_stream(ReceiverStream::new(parts)));
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(style.content_type));
+        response
+    }
+
+    /// The events of one page, and the token of the next.
+    async fn page(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+        style: Style,
+    ) -> Result<(Vec<String>, String), Status> {
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() = path.parse().map_err(|_| Status::invalid_argument("no such path"))?;
+        let path = request.uri().path().to_owned();
+        let Found::Route(route, values) = ROUTES.find(&Method::GET, &path) else {
+            return Err(Status::not_found("Not Found"));
+        };
+        let page = self.clone().asked(request, route, &values, headers, style).await?;
+        let token = page.get_field_by_name("next_page_token");
+        let token = token.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
+        let history = page.get_field_by_name("history");
+        let events = history.as_deref().and_then(Value::as_message);
+        let events = events.and_then(|history| history.get_field_by_name("events"));
+        let events = events.as_deref().and_then(Value::as_list).unwrap_or_default();
+        let events = events.iter().filter_map(Value::as_message);
+        let events = events.map(|event| json::write(event, style.writes_shorthand));
+        let events = events.collect::<Result<_, _>>().map_err(Status::internal)?;
+        Ok((events, STANDARD.encode(token)))
+    }
+
+    async fn asked(
+        self,
+        request: Request<Body>,
+        route: &'static Route,
+        values: &[&str],
+        headers: &HeaderMap,
+        style: Style,
+    ) -> Result<DynamicMessage, Status> {
+        if call::timeout(headers).is_err() {
+            let text = headers.get("grpc-timeout").map(HeaderValue::as_bytes).unwrap_or_default();
+            let text = String::from_utf8_lossy(text);
+            return Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
+        }
+        let (head, body) = request.into_parts();
+        let caller = service::caller(&self.shared, &route.path, headers, &self.remote).await?;
+        let body = match route.body {
+            routes::Body::None => Bytes::new(),
+            _ => read(body).await?,
+        };
+        let mut held = self.shared.held.begin();
+        held.add(body.len())?;
+        let (bytes, query) = (body.len(), head.uri.query().unwrap_or_default().to_owned());
+        let values: Vec<String> = values.iter().map(|&value| value.to_owned()).collect();
+        let parse = move || {
+            let values: Vec<&str> = values.iter().map(String::as_str).collect();
+            encoded(route, &values, &query, &body, style)
+        };
+        let message = self.shared.turns.parse(bytes, parse).await?;
+        if message.len() > FORWARDED_BYTES_MAX {
+            // Payloads in short are shorter.
+            let size = message.len();
+            let text = format!("grpc: received message larger than max ({size} vs. {FORWARDED_BYTES_MAX})");
+            return Err(Status::resource_exhausted(text));
+        }
+        let bytes =
+            service::ask(self.shared, caller, self.remote, &route.path, headers, message.into()).await?;
+        DynamicMessage::decode(route.output.clone(), bytes)
+            .map_err(|error| Status::internal(format!("the answer cannot be read: {error}")))
+    }
+}
+
+/// The message that a request stands for, as gRPC would carry it.
+fn encoded(
+    route: &Route,
+    values: &[&str],
+    query: &str,
+    body: &[u8],
+    style: Style,
+) -> Result<Vec<u8>, Status> {
+    let text = std::str::from_utf8(body)
+        .map_err(|_| Status::invalid_argument("temporalproto: invalid UTF-8 in the body"))?;
+    Ok(request::message(route, values, query, text, style.reads_shorthand)?.encode_to_vec())
+}
+
+/// The whole body of a request.
+async fn read(body: Body) -> Result<Bytes, Status> {
+    let collected = timeout(BODY_WAIT_MAX, Limited::new(body, REQUEST_BYTES_MAX).collect()).await;
+    let collected = collected.map_err(|_| Status::deadline_exceeded("the body did not arrive in time"))?;
+    match collected {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => {
+            Err(Status::invalid_argument("http: request body too large"))
+        }
+        Err(error) => Err(Status::invalid_argument(error.to_string())),
+    }
+}
+
+/// The headers of the call that a request stands for.
+fn call_headers(headers: &HeaderMap) -> HeaderMap {
+    let mut translated = HeaderMap::new();
+    for (name, value) in headers {
+        let name = name.as_str();
+        let inner = name.strip_prefix(CALL_HEADER_PREFIX);
+        let kept = inner.or_else(|| CALL_HEADERS.contains(&name).then_some(name));
+        // The deadline has its own name, of the same prefix as others have for other purposes.
+        let kept = kept.or_else(|| (name == "grpc-timeout").then_some(name));
+        if let Some(name) = kept.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok()) {
+            translated.insert(name, value.clone());
+        }
+    }
+    translated
+}
+
+/// A document that is kept compressed.
+fn document(packed: &[u8], content_type: &'static str) -> Response<Body> {
+    let mut text = Vec::new();
+    let read = std::io::Read::read_to_end(&mut GzDecoder::new(packed), &mut text);
+    let mut response = Response::new(Body::from(text));
+    if read.is_err() {
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+    }
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// Reads a message of the API from its JSON, as the official tools export it.
+pub fn message_of_json<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M, String> {
+    let kind = routes::POOL.get_message_by_name(&M::full_name()).ok_or("not a message of the API")?;
+    let options = prost_reflect::DeserializeOptions::new().deny_unknown_fields(false);
+    let mut json = serde_json::Deserializer::from_str(text);
+    let message = prost_reflect::DynamicMessage::deserialize_with_options(kind, &mut json, &options);
+    message.map_err(|error| error.to_string())?.transcode_to().map_err(|error| error.to_string())
+}
+
+/// The other way.
+pub fn json_of_message<M: prost::Message + prost::Name>(message: &M) -> serde_json::Value {
+    let kind = routes::POOL.get_message_by_name(&M::full_name());
+    let message = kind.and_then(|kind| DynamicMessage::decode(kind, message.encode_to_vec().as_slice()).ok());
+    serde_json::to_value(message).unwrap_or_default()
+}
+
+/// Writes a message of the API as JSON on one line. `shorthand`: payloads that are JSON are shown as they are.
+pub fn json_line<M: prost::Name>(message: &M, shorthand: bool) -> anyhow::Result<String> {
+    let kind =
+        POOL.get_message_by_name(&M::full_name()).ok_or(anyhow::anyhow!("not a message of the API"))?;
+    let json = json::write(&DynamicMessage::decode(kind, &*message.encode_to_vec())?, shorthand);
+    // Only the blanks of a payload can be line ends.
+    Ok(json.map_err(anyhow::Error::msg)?.replace(['\n', '\r'], " "))
+}

@@ -1,0 +1,61 @@
+//! The clock of a server for tests, which clients lock, unlock and sleep by.
+
+use std::time::Duration;
+
+use everlog_engine::base::time::{Time, fault, set_duration};
+use everlog_proto::api::testservice::v1::{
+    GetCurrentTimeResponse, LockTimeSkippingRequest, LockTimeSkippingResponse, SleepRequest, SleepResponse,
+    SleepUntilRequest, UnlockTimeSkippingRequest, UnlockTimeSkippingResponse,
+};
+use tonic::Status;
+
+use crate::call::{Answer, Call, encode};
+use everlog_common::time_skipping::{NotLocked, TimeSkipping};
+
+pub(crate) async fn lock(call: Call, _: LockTimeSkippingRequest) -> Answer {
+    time(&call)?.lock();
+    Ok(encode(&LockTimeSkippingResponse {}))
+}
+
+pub(crate) async fn unlock(call: Call, _: UnlockTimeSkippingRequest) -> Answer {
+    time(&call)?.unlock().map_err(unbalanced)?;
+    Ok(encode(&UnlockTimeSkippingResponse {}))
+}
+
+pub(crate) async fn sleep(call: Call, request: SleepRequest) -> Answer {
+    let time = time(&call)?;
+    time.sleep_until(time.now() + duration(&request)?).await;
+    Ok(encode(&SleepResponse {}))
+}
+
+pub(crate) async fn sleep_until(call: Call, request: SleepUntilRequest) -> Answer {
+    let at = request.timestamp.as_ref().map(Time::from_proto).unwrap_or_default();
+    time(&call)?.sleep_until(at).await;
+    Ok(encode(&SleepResponse {}))
+}
+
+pub(crate) async fn sleep_unlocked(call: Call, request: SleepRequest) -> Answer {
+    let time = time(&call)?;
+    time.sleep_unlocked_until(time.now() + duration(&request)?).await.map_err(unbalanced)?;
+    Ok(encode(&SleepResponse {}))
+}
+
+pub(crate) async fn current_time(call: Call, _: ()) -> Answer {
+    Ok(encode(&GetCurrentTimeResponse { time: Some(time(&call)?.now().proto()) }))
+}
+
+fn time(call: &Call) -> Result<&TimeSkipping, Status> {
+    let time = call.shared.backend.time_skipping();
+    time.ok_or_else(|| Status::unimplemented("this server skips no time; `everlog dev --time-skipping` does"))
+}
+
+fn duration(request: &SleepRequest) -> Result<Duration, Status> {
+    match fault(request.duration.as_ref()) {
+        Some(fault) => Err(Status::invalid_argument(format!("duration: {fault}"))),
+        None => Ok(set_duration(request.duration.as_ref()).unwrap_or_default()),
+    }
+}
+
+fn unbalanced(_: NotLocked) -> Status {
+    Status::failed_precondition("time skipping was unlocked more often than locked")
+}

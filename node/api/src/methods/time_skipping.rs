@@ -1,0 +1,111 @@
+//! Single workflows that skip time, if a key allows it, as in Temporal.
+
+use everlog_engine::{
+    base::key::WorkflowKey,
+    workflow::{
+        decide::time_skipping::forwarded,
+        reply::{Reply, StateReply},
+        request::{Request, Until},
+    },
+};
+use everlog_proto::api::{
+    common::v1::TimeSkippingConfig,
+    enums::v1::FastForwardPollingResult as Polled,
+    workflowservice::v1::{
+        PollWorkflowExecutionTimeSkippingRequest, PollWorkflowExecutionTimeSkippingResponse,
+    },
+};
+use tonic::Status;
+
+use crate::route::{Failure, Repeat, to_home};
+use crate::{
+    call::{Answer, Scope, encode},
+    checks::validate,
+    methods::{
+        history::ANSWERED_BEFORE,
+        workflow::{ask_within, unexpected},
+    },
+};
+
+/// As often a run skips time that was told nothing else, so that one which only fails comes to an end.
+const SKIPS_MAX: i32 = 200;
+
+/// Fills up what a caller has left open.
+pub(crate) fn check(scope: &Scope, config: &mut Option<TimeSkippingConfig>) -> Result<(), Status> {
+    let Some(config) = config else { return Ok(()) };
+    check_is_on(scope)?;
+    if let Some(moment) = &config.fast_forward_config {
+        if !config.enabled {
+            let message = "time_skipping_config: cannot set fast_forward when enabled is false";
+            return Err(Status::invalid_argument(message));
+        }
+        check_id(&moment.id)?;
+        if moment.duration.is_none_or(|duration| (duration.seconds, duration.nanos) <= (0, 0)) {
+            return Err(invalid("fast_forward duration must be positive"));
+        }
+    }
+    if config.max_session_skip_count <= 0 {
+        config.max_session_skip_count = SKIPS_MAX;
+    }
+    Ok(())
+}
+
+fn check_is_on(scope: &Scope) -> Result<(), Status> {
+    match scope.call.shared.api(&scope.namespace.name).time_skipping {
+        true => Ok(()),
+        false => Err(Status::unimplemented("The Time-Skipping feature is not enabled for namespace.")),
+    }
+}
+
+fn check_id(id: &str) -> Result<(), Status> {
+    if id.is_empty() { Err(invalid("fast_forward_id must be set")) } else { Ok(()) }
+}
+
+fn invalid(why: &str) -> Status {
+    Status::invalid_argument(format!("Time skipping config invalid: {why}"))
+}
+
+/// Waits until a workflow has reached the moment of a fast-forward, through all runs of its chain.
+pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionTimeSkippingRequest) -> Answer {
+    check_is_on(&scope)?;
+    let execution = validate::execution(request.workflow_execution.as_ref())?;
+    check_id(&request.fast_forward_id)?;
+    let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
+    let (scope, id, run_id) = (&scope, &request.fast_forward_id, &execution.run_id);
+    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+        loop {
+            let state = watch(scope, shard, key, run_id, id).await?;
+            let (result, failed_reason) = match forwarded(&state.execution, id) {
+                Some(Ok(())) => (Polled::FastForwardCompleted, ""),
+                Some(Err(why)) => (Polled::FastForwardFailed, why),
+                None if !state.execution.is_running() => continue,
+                None => (Polled::PollTimeout, ""),
+            };
+            return Ok(encode(&PollWorkflowExecutionTimeSkippingResponse {
+                fast_forward_polling_result: result as i32,
+                failed_reason: failed_reason.to_owned(),
+                fast_forward_info: state.execution.skipping.fast_forward(),
+            }));
+        }
+    })
+    .await
+}
+
+async fn watch(
+    scope: &Scope,
+    shard: u64,
+    key: &WorkflowKey,
+    run_id: &str,
+    id: &str,
+) -> Result<StateReply, Failure> {
+    let timeout = scope.call.shared.api(&scope.namespace.name).history_poll_timeout;
+    let watch = Request::Watch {
+        run_id: run_id.to_owned(),
+        until: Until::Forwarded(id.to_owned()),
+        timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+    };
+    match ask_within(scope, shard, key, watch, timeout + ANSWERED_BEFORE).await? {
+        Reply::State(state) => Ok(state),
+        _ => Err(unexpected("watch").into()),
+    }
+}

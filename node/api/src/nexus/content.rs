@@ -1,0 +1,115 @@
+//! A payload as the body of a request or an answer. Common encodings have a content type of their own, so that any
+//! program reads them; every other payload travels whole, in its encoded form.
+
+use std::collections::HashMap;
+
+use everlog_proto::{api::common::v1::Payload, prost::Message as _};
+use http::HeaderMap;
+
+use super::{JSON, set};
+
+const PREFIX: &str = "content-";
+const WHOLE: &str = "application/x-temporal-payload";
+/// The encoding of a content that has none of ours. Its headers are its metadata.
+const FOREIGN: &str = "unknown/nexus-content";
+/// Encodings and their types; none means no type at all.
+const TYPES: [(&str, &str); 5] = [
+    ("binary/null", ""),
+    ("binary/plain", "application/octet-stream"),
+    ("json/plain", JSON),
+    ("json/protobuf", "application/json; format=protobuf"),
+    ("binary/protobuf", "application/x-protobuf"),
+];
+
+/// Adds the headers of the content, and returns its body.
+pub fn write(payload: Payload, headers: &mut HeaderMap) -> Vec<u8> {
+    if let Some(own) = headers_of(&payload) {
+        headers.extend(own);
+        return payload.data;
+    }
+    set(headers, "content-type", WHOLE);
+    payload.encode_to_vec()
+}
+
+/// None unless the payload can be read back from them as it is.
+fn headers_of(payload: &Payload) -> Option<HeaderMap> {
+    let text = |name: &str| std::str::from_utf8(payload.metadata.get(name)?).ok();
+    let (encoding, mut headers) = (text("encoding")?, HeaderMap::new());
+    if encoding == FOREIGN {
+        for name in payload.metadata.keys().filter(|name| *name != "encoding") {
+            set(&mut headers, &format!("{PREFIX}{name}"), text(name)?);
+        }
+    } else if encoding != "binary/null" {
+        let (_, kind) = TYPES.iter().find(|(known, _)| *known == encoding)?;
+        let message =
+            text("messageType").map(|name| format!("; message-type=\"{name}\"")).unwrap_or_default();
+        set(&mut headers, "content-type", &format!("{kind}{message}"));
+    }
+    let is_kept = metadata(&headers, payload.data.is_empty()).is_some_and(|read| read == payload.metadata);
+    (is_kept && payload.external_payloads.is_empty()).then_some(headers)
+}
+
+/// None if it claims to be an encoded payload, and is none.
+pub fn read(headers: &HeaderMap, body: &[u8]) -> Option<Payload> {
+    match metadata(headers, body.is_empty()) {
+        Some(metadata) => Some(Payload { metadata, data: body.to_vec(), ..Payload::default() }),
+        None => Payload::decode(body).ok(),
+    }
+}
+
+/// None if the body is a whole payload.
+fn metadata(headers: &HeaderMap, is_empty: bool) -> Option<HashMap<String, Vec<u8>>> {
+    let own = headers.iter().filter_map(|(name, value)| Some((name.as_str().strip_prefix(PREFIX)?, value)));
+    let own = own.filter(|(name, _)| !["length", "encoding"].contains(name));
+    let mut metadata: HashMap<_, _> =
+        own.map(|(name, value)| (name.to_owned(), value.as_bytes().to_vec())).collect();
+    let written = super::header(headers, "content-type");
+    if written == WHOLE {
+        return None;
+    }
+    let (messages, others): (Vec<_>, Vec<_>) =
+        written.split(';').map(str::trim).partition(|part| part.starts_with("message-type="));
+    let kind = others.join("; ").to_ascii_lowercase();
+    let encoding = TYPES.iter().find(|(_, known)| *known == kind).map(|(encoding, _)| *encoding);
+    let encoding = encoding.filter(|encoding| {
+        metadata.keys().all(|name| name == "type")
+            && (is_empty || !kind.is_empty())
+            && messages.len() <= usize::from(encoding.ends_with("protobuf"))
+    });
+    if encoding.is_some() {
+        let names = messages.iter().filter_map(|part| part.split_once('='));
+        metadata = names.map(|(_, name)| ("messageType".to_owned(), name.trim_matches('"').into())).collect();
+    }
+    metadata.insert("encoding".to_owned(), encoding.unwrap_or(FOREIGN).into());
+    Some(metadata)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_payload_comes_back_as_it_was() {
+        for (metadata, data, kind) in [
+            ("encoding=json/plain", "1", JSON),
+            ("encoding=binary/null", "", ""),
+            ("encoding=binary/null", "1", WHOLE),
+            ("encoding=binary/protobuf messageType=a.B", "1", "application/x-protobuf; message-type=\"a.B\""),
+            ("encoding=binary/protobuf messageType=a;\n", "1", WHOLE),
+            ("encoding=json/plain messageType=a.B", "1", WHOLE),
+            ("encoding=json/plain key=one", "1", WHOLE),
+            ("encoding=binary/encrypted", "1", WHOLE),
+            ("encoding=unknown/nexus-content type=text/plain", "1", "text/plain"),
+            ("encoding=unknown/nexus-content length=9", "1", WHOLE),
+            ("", "", WHOLE),
+        ] {
+            let pairs = metadata.split(' ').filter_map(|pair| pair.split_once('='));
+            let metadata = pairs.map(|(name, value)| (name.into(), value.into())).collect();
+            let (payload, mut headers) =
+                (Payload { metadata, data: data.into(), ..Payload::default() }, HeaderMap::new());
+            let body = write(payload.clone(), &mut headers);
+            assert_eq!(crate::nexus::header(&headers, "content-type"), kind, "{payload:?}");
+            assert_eq!(read(&headers, &body), Some(payload));
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! Failures in the form of Nexus, which HTTP carries and older workers send, and as ours.
+
+use std::collections::{BTreeMap, HashMap};
+
+use everlog_engine::base::payload;
+use everlog_proto::api::{
+    common::v1::Payloads,
+    enums::v1::NexusHandlerErrorRetryBehavior as Retry,
+    failure::v1::{
+        ApplicationFailureInfo, CanceledFailureInfo, Failure, NexusHandlerFailureInfo, failure::FailureInfo,
+    },
+    nexus::v1::Failure as NexusFailure,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::http::{json_of_message, message_of_json};
+
+/// Types in the metadata of a failure.
+const OF_TEMPORAL: &str = "temporal.api.failure.v1.Failure";
+const HANDLER_ERROR: &str = "nexus.HandlerError";
+const OPERATION_ERROR: &str = "nexus.OperationError";
+/// In the metadata of an operation's error: its cause alone counts.
+const UNWRAP: &str = "unwrap-error";
+/// A failure with its causes, as many as a request of the API may have. Further ones are dropped.
+const CHAIN_FAILURES_MAX: usize = 86;
+
+/// How a failure that says nothing of its kind is called.
+const KIND: &str = "NexusFailure";
+
+/// Bytes of details that a failure has with all its causes. Each repeats those of the causes behind it, so a few
+/// megabytes behind many causes would become hundreds.
+const DETAILS_BYTES_MAX: usize = 4 << 20;
+
+/// What does not fit into a failure of ours is its details.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Details<'a> {
+    #[serde(skip_serializing_if = "str::is_empty")]
+    message: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    stack_trace: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<&'a str, &'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    details: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<Box<Details<'a>>>,
+}
+
+impl<'a> Details<'a> {
+    fn of(failure: &'a NexusFailure) -> Details<'a> {
+        let metadata = failure.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        Details {
+            message: &failure.message,
+            stack_trace: &failure.stack_trace,
+            metadata: metadata.collect(),
+            details: serde_json::from_slice(&failure.details).ok(),
+            cause: failure.cause.as_deref().map(|cause| Box::new(Details::of(cause))),
+        }
+    }
+}
+
+/// The same as it is read.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Read {
+    message: Option<String>,
+    stack_trace: Option<String>,
+    metadata: Option<HashMap<String, String>>,
+    details: Option<Value>,
+    cause: Option<Box<Read>>,
+}
+
+impl Read {
+    fn failure(self) -> NexusFailure {
+        NexusFailure {
+            message: self.message.unwrap_or_default(),
+            stack_trace: self.stack_trace.unwrap_or_default(),
+            metadata: self.metadata.unwrap_or_default(),
+            details: self.details.map(|details| details.to_string().into_bytes()).unwrap_or_default(),
+            cause: self.cause.map(|cause| Box::new(cause.failure())),
+        }
+    }
+}
+
+pub fn read(json: &[u8]) -> Option<NexusFailure> {
+    serde_json::from_slice(json).ok().map(Read::failure)
+}
+
+pub fn write(failure: &NexusFailure) -> Vec<u8> {
+    serde_json::to_vec(&Details::of(failure)).unwrap_or_default()
+}
+
+fn typed(kind: &str, message: &str, details: &Value, cause: Option<NexusFailure>) -> NexusFailure {
+    NexusFailure {
+        message: message.to_owned(),
+        metadata: [("type".to_owned(), kind.to_owned())].into(),
+        details: details.to_string().into_bytes(),
+        cause: cause.map(Box::new),
+        ..NexusFailure::default()
+    }
+}
+
+fn type_of(failure: &NexusFailure) -> &str {
+    failure.metadata.get("type").map_or("", String::as_str)
+}
+
+pub fn handler_error(kind: &str, retry: Retry, message: &str, cause: Option<NexusFailure>) -> NexusFailure {
+    let details = match retry {
+        Retry::Unspecified => json!({ "type": kind }),
+        retry => json!({ "type": kind, "retryableOverride": retry == Retry::Retryable }),
+    };
+    typed(HANDLER_ERROR, message, &details, cause)
+}
+
+/// The error of an operation that ended in this state, around its cause.
+pub fn wrapped(state: &str, cause: NexusFailure) -> NexusFailure {
+    let mut wrapper = typed(OPERATION_ERROR, "operation error", &json!({ "state": state }), Some(cause));
+    wrapper.metadata.insert(UNWRAP.to_owned(), "true".to_owned());
+    wrapper
+}
+
+/// The state that the error of an operation names.
+pub fn state_of(failure: &NexusFailure) -> Option<String> {
+    let details: Value =
+        serde_json::from_slice(&failure.details).ok().filter(|_| type_of(failure) == OPERATION_ERROR)?;
+    Some(details["state"].as_str()?.to_owned())
+}
+
+/// Why an operation did not succeed.
+pub fn of_operation(mut failure: NexusFailure, is_canceled: bool) -> Failure {
+    let is_wrapper =
+        type_of(&failure) == OPERATION_ERROR && failure.metadata.get(UNWRAP).is_some_and(|it| it == "true");
+    let mut failure = of_nexus(failure.cause.take_if(|_| is_wrapper).map_or(failure, |cause| *cause));
+    if is_canceled && !matches!(failure.failure_info, Some(FailureInfo::CanceledFailureInfo(_))) {
+        failure.failure_info = Some(FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default()));
+    }
+    failure
+}
+
+/// Readers that know no causes find them in the details of the first failure.
+pub fn to_nexus(failure: Failure) -> NexusFailure {
+    with_causes(failure, true)
+}
+
+fn with_causes(mut failure: Failure, is_first: bool) -> NexusFailure {
+    let (message, stack_trace) =
+        (std::mem::take(&mut failure.message), std::mem::take(&mut failure.stack_trace));
+    let cause = if is_first { failure.cause.clone() } else { failure.cause.take() };
+    let cause = cause.map(|cause| with_causes(*cause, false));
+    let written = match &failure.failure_info {
+        // Encoded attributes have no place in the error of a handler.
+        Some(FailureInfo::NexusHandlerFailureInfo(info)) if failure.encoded_attributes.is_none() => {
+            handler_error(&info.r#type, info.retry_behavior(), &message, cause)
+        }
+        _ => typed(OF_TEMPORAL, &message, &json_of_message(&failure), cause),
+    };
+    NexusFailure { stack_trace, ..written }
+}
+
+pub fn of_nexus(failure: NexusFailure) -> Failure {
+    cut(with_details(failure, &mut { DETAILS_BYTES_MAX }))
+}
+
+/// JSON may be nested deeper than an event can be read.
+fn cut(mut failure: Failure) -> Failure {
+    let last = (1..CHAIN_FAILURES_MAX).try_fold(&mut failure, |failure, _| failure.cause.as_deref_mut());
+    if let Some(last) = last {
+        last.cause = None;
+    }
+    failure
+}
+
+/// What the details say, if the failure is of a type that we know.
+fn of_known_type(failure: &NexusFailure) -> Option<Failure> {
+    let info = match type_of(failure) {
+        OF_TEMPORAL => return message_of_json(std::str::from_utf8(&failure.details).ok()?).ok(),
+        OPERATION_ERROR if state_of(failure)? == "canceled" => {
+            FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default())
+        }
+        OPERATION_ERROR => FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
+            r#type: "OperationError".into(),
+            non_retryable: true,
+            ..ApplicationFailureInfo::default()
+        }),
+        HANDLER_ERROR => {
+            let details: Value = serde_json::from_slice(&failure.details).ok()?;
+            let retry_behavior = retry(details["retryableOverride"].as_bool()) as i32;
+            let r#type = details["type"].as_str()?.to_owned();
+            FailureInfo::NexusHandlerFailureInfo(NexusHandlerFailureInfo { r#type, retry_behavior })
+        }
+        _ => return None,
+    };
+    Some(Failure { failure_info: Some(info), ..Failure::default() })
+}
+
+pub fn retry(is_retryable: Option<bool>) -> Retry {
+    is_retryable.map_or(Retry::Unspecified, |is| if is { Retry::Retryable } else { Retry::NonRetryable })
+}
+
+fn with_details(failure: NexusFailure, room: &mut usize) -> Failure {
+    if let Some(known) = of_known_type(&failure) {
+        let outer = with_info(failure, known.failure_info, room);
+        let cause = outer.cause.or(known.cause);
+        return Failure {
+            source: known.source,
+            encoded_attributes: known.encoded_attributes,
+            cause,
+            ..outer
+        };
+    }
+    let info = details(&failure, room).map(|details| {
+        FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
+            r#type: KIND.into(),
+            details: Some(details),
+            ..ApplicationFailureInfo::default()
+        })
+    });
+    with_info(failure, info, room)
+}
+
+/// An operation of a workflow that was cancelled. Of why, nothing but the words is kept.
+pub fn canceled(failure: NexusFailure) -> Failure {
+    let info = FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default());
+    cut(with_info(failure, Some(info), &mut { DETAILS_BYTES_MAX }))
+}
+
+fn with_info(failure: NexusFailure, failure_info: Option<FailureInfo>, room: &mut usize) -> Failure {
+    Failure {
+        message: failure.message,
+        stack_trace: failure.stack_trace,
+        failure_info,
+        cause: failure.cause.map(|cause| Box::new(with_details(*cause, room))),
+        ..Failure::default()
+    }
+}
+
+fn details(failure: &NexusFailure, room: &mut usize) -> Option<Payloads> {
+    if (failure.metadata.is_empty() && failure.details.is_empty()) || *room == 0 {
+        return None;
+    }
+    let details = Details { message: "", stack_trace: "", ..Details::of(failure) };
+    let data = serde_json::to_vec(&details).ok()?;
+    let left = room.checked_sub(data.len());
+    *room = left.unwrap_or_default();
+    left?;
+    Some(Payloads { payloads: vec![payload::json(data)] })
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_proto::prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn a_failure_of_ours_comes_back_as_it_was() {
+        let info =
+            ApplicationFailureInfo { r#type: "Mine".into(), non_retryable: true, ..Default::default() };
+        let cause = Failure {
+            message: "inner".into(),
+            source: "Go".into(),
+            stack_trace: "here".into(),
+            failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+            ..Failure::default()
+        };
+        let failure = Failure { message: "outer".into(), cause: Some(Box::new(cause)), ..Failure::default() };
+        let json = write(&wrapped("failed", to_nexus(failure.clone())));
+        assert_eq!(of_operation(read(&json).unwrap(), false), failure);
+    }
+
+    #[test]
+    fn no_json_becomes_a_failure_that_cannot_be_read() {
+        let chain =
+            |count, last: &str| format!("{}{last}{}", r#"{"cause":"#.repeat(count), "}".repeat(count));
+        let inside = format!(r#"{{"metadata":{{"type":"{OF_TEMPORAL}"}},"details":{}}}"#, chain(50, "{}"));
+        for json in [chain(120, "{}"), chain(60, &inside)] {
+            let failure = of_nexus(read(json.as_bytes()).unwrap());
+            assert_eq!(
+                std::iter::successors(Some(&failure), |it| it.cause.as_deref()).count(),
+                CHAIN_FAILURES_MAX
+            );
+        }
+        assert_eq!(read(chain(100_000, "{}").as_bytes()), None);
+    }
+
+    #[test]
+    fn details_behind_many_causes_do_not_add_up() {
+        let text = |bytes| serde_json::to_vec(&"x".repeat(bytes)).unwrap();
+        let nested = |causes, bytes| {
+            let last = NexusFailure { details: text(bytes), ..NexusFailure::default() };
+            (0..causes).fold(last, |cause, _| NexusFailure {
+                details: text(1),
+                cause: Some(Box::new(cause)),
+                ..NexusFailure::default()
+            })
+        };
+        assert!(of_nexus(nested(80, 1 << 20)).encoded_len() < DETAILS_BYTES_MAX + (1 << 20));
+        let small = of_nexus(nested(2, 10));
+        assert!(small.failure_info.is_some() && small.cause.unwrap().cause.unwrap().failure_info.is_some());
+    }
+}

@@ -1,0 +1,187 @@
+//! The official Web UI on a port of its own: its files, and the paths that its own server has.
+//!
+//! Its files are no part of this tree; they come from a directory, which `unpack` fills.
+//! Its calls of the API go the way of the HTTP
+//! API, written as the UI expects them: payloads in full, and over several lines.
+//!
+//! `guard` keeps pages of other sites out, `assets` reads files, `markdown` shows what users wrote.
+
+use std::{path::Path, sync::Arc};
+
+use axum::body::Body;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use serde_json::json;
+
+use crate::http::{Http, Style};
+
+mod assets;
+mod guard;
+mod login;
+mod markdown;
+mod unpack;
+
+use assets::Assets;
+use login::Login;
+pub use unpack::unpack;
+
+/// The release of the UI that this was tried with; it shows it, and says it when it calls.
+const UI_VERSION: &str = "2.54.1";
+const CLIENT_NAME: &str = "temporal-ui";
+const API: &str = "/api/v1/";
+const STYLE: Style = Style {
+    reads_shorthand: false,
+    writes_shorthand: false,
+    is_pretty: true,
+    content_type: "application/json",
+};
+
+/// The Web UI of one node. A cheap handle.
+#[derive(Clone)]
+pub(super) struct Ui {
+    http: Http,
+    assets: Assets,
+    login: Option<Arc<Login>>,
+}
+
+impl Ui {
+    pub(super) fn new(http: Http, assets: &Path) -> Ui {
+        Ui { http, assets: Assets::new(assets), login: None }
+    }
+
+    /// With a login, if the environment asks for one.
+    pub(super) fn with_login(self) -> anyhow::Result<Ui> {
+        let login = Login::new()?.map(Arc::new);
+        anyhow::ensure!(
+            login.is_none() || self.http.has_roles(),
+            "TEMPORAL_AUTH_ENABLED protects nothing without `[auth.jwt]`"
+        );
+        Ok(Ui { login, ..self })
+    }
+
+    pub(super) async fn serve(mut self, request: Request<Body>) -> Response<Body> {
+        self.http = self.http.for_request(&request);
+        let cookie = guard::cookie(request.headers());
+        let mut response = match guard::check(request.method(), request.headers(), cookie.as_deref()) {
+            Ok(()) => self.answer(request).await,
+            Err((status, why)) => json(status, &json!({ "message": why })),
+        };
+        let headers = response.headers_mut();
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert(header::X_FRAME_OPTIONS, HeaderValue::from_static("SAMEORIGIN"));
+        if cookie.is_none() {
+            headers.append(header::SET_COOKIE, guard::new_cookie());
+        }
+        response
+    }
+
+    async fn answer(self, request: Request<Body>) -> Response<Body> {
+        let path = request.uri().path();
+        if path == "/api/v1/settings" {
+            let caller = self.http.caller(&request.into_parts().0.headers).await;
+            // The UI asks before it has renewed a token that has ended.
+            let may_write = caller.is_none_or(|caller| caller.is_stranger() || caller.may_write_anywhere());
+            return json(StatusCode::OK, &settings(self.login.is_some(), may_write));
+        }
+        if let Some(login) = self.login.as_ref().filter(|_| path.starts_with("/auth/")) {
+            return login.answer(request.into_parts().0).await;
+        }
+        if path.starts_with(API) {
+            return self.call(request).await;
+        }
+        if request.method() != Method::GET {
+            return json(StatusCode::METHOD_NOT_ALLOWED, &json!({ "message": "Method Not Allowed" }));
+        }
+        match path {
+            "/healthz" => json(StatusCode::OK, &json!({ "status": "OK" })),
+            "/render" => markdown::page(request.uri().query().unwrap_or_default()),
+            path => self.assets.answer(path).await,
+        }
+    }
+
+    async fn call(self, request: Request<Body>) -> Response<Body> {
+        let mut headers = HeaderMap::new();
+        headers.insert("client-name", HeaderValue::from_static(CLIENT_NAME));
+        headers.insert("client-version", HeaderValue::from_static(UI_VERSION));
+        for name in ["grpc-timeout", "authorization"] {
+            request.headers().get(name).map(|value| headers.insert(name, value.clone()));
+        }
+        let mut response = match raw_history(request.uri().path()) {
+            Some(path) if request.method() == Method::GET => {
+                self.http.clone().history(&path, headers.clone(), STYLE).await
+            }
+            _ => self.http.clone().call(request, headers.clone(), STYLE).await,
+        };
+        // Only this status makes the UI renew its token.
+        if response.status() == StatusCode::FORBIDDEN
+            && self.http.caller(&headers).await.is_some_and(|it| it.is_stranger())
+        {
+            *response.status_mut() = StatusCode::UNAUTHORIZED;
+        }
+        response
+    }
+}
+
+/// A variable of the environment, as the UI's own server reads it.
+fn variable(name: &str) -> String {
+    std::env::var(format!("TEMPORAL_{name}")).unwrap_or_default()
+}
+
+fn is_set(name: &str) -> bool {
+    variable(name) == "true"
+}
+
+/// The path of a run's history in the API, if the path is that of all its events in one piece:
+/// `/api/v1/namespaces/N/workflows/W/run/R/history.json`.
+fn raw_history(path: &str) -> Option<String> {
+    let parts: Vec<&str> = path.strip_prefix(API)?.split('/').collect();
+    match parts.as_slice() {
+        ["namespaces", namespace, "workflows", workflow, "run", run, "history.json"] => {
+            let api = format!("{API}namespaces/{namespace}/workflows/{workflow}/history");
+            Some(format!("{api}?execution.runId={run}"))
+        }
+        _ => None,
+    }
+}
+
+/// What the UI asks before anything else: what it may show.
+fn settings(has_login: bool, may_write: bool) -> serde_json::Value {
+    json!({
+        "Auth": { "Enabled": has_login, "Options": null, "RedirectToProvider": is_set("AUTH_REDIRECT_TO_PROVIDER") },
+        "DefaultNamespace": "",
+        "ShowTemporalSystemNamespace": false,
+        "NavCollapsedByDefault": false,
+        "FeedbackURL": "",
+        // A server should not make its users' browsers call somebody else.
+        "DisableNewsFetch": true,
+        "Codec": {
+            "Endpoint": variable("CODEC_ENDPOINT"),
+            "PassAccessToken": is_set("CODEC_PASS_ACCESS_TOKEN"),
+            "IncludeCredentials": is_set("CODEC_INCLUDE_CREDENTIALS"),
+            "DefaultErrorMessage": "",
+            "DefaultErrorLink": "",
+        },
+        "Version": UI_VERSION,
+        "DisableWriteActions": !may_write,
+        "WorkflowTerminateDisabled": false,
+        "WorkflowCancelDisabled": false,
+        "WorkflowSignalDisabled": false,
+        "WorkflowUpdateDisabled": false,
+        "WorkflowResetDisabled": false,
+        "WorkflowPauseDisabled": false,
+        "BatchActionsDisabled": false,
+        "StartWorkflowDisabled": false,
+        "HideWorkflowQueryErrors": false,
+        "RefreshWorkflowCountsDisabled": false,
+        "ActivityCommandsDisabled": false,
+    })
+}
+
+fn json(status: StatusCode, value: &serde_json::Value) -> Response<Body> {
+    let mut response = Response::new(Body::from(value.to_string()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,528 @@
+//! What an operator can choose, with every default in one place.
+//!
+//! A value comes from the defaults here, then the file, then the environment (`EVERLOG__RAFT__SHARDS`),
+//! then the command line, later ones winning. An unknown key is an error wherever it comes from: a
+//! misspelt limit that is silently ignored is worse than a node that doesn't start.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use everlog_engine::cluster::REPLICAS_DEFAULT;
+use everlog_raft_store::Options;
+use serde::{Deserialize, Serialize};
+
+use crate::{encryption::Encryption, limits::APPEND_BYTES_MAX};
+
+mod load;
+mod security;
+
+pub use load::{ENVIRONMENT_PREFIX, Error, load};
+pub use security::{Auth, Jwt, Mode, PEER_NAME, Tls};
+
+/// Most shards of a cluster: the cost of an idle group is paid by every node, all the time.
+pub const SHARDS_MAX: u64 = 64;
+/// Nodes that form a cluster vote in all shards at first. Further ones join.
+const FOUNDERS_MAX: usize = 7;
+/// The log is cut by whole segments: one is written to, one is made ahead, and followers need some of the past.
+const LOG_SEGMENTS_MIN: u64 = 4;
+
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Config {
+    /// This node's number, unique in the cluster for ever. Never 0.
+    pub node_id: u64,
+    /// The operator's name for this node. Empty means the address that its peers call.
+    pub name: String,
+    /// Nodes of one zone may fail together, so the replicas of a shard lie in several. Empty means a zone of its own.
+    pub zone: String,
+    /// Peer addresses of a running cluster. A node with an empty directory joins it, and gets its number there.
+    pub join: Vec<String>,
+    /// Where everything durable is kept. It belongs to one node of one cluster.
+    pub data_dir: PathBuf,
+    /// Form the cluster as soon as all configured peers, which must be so many, are reachable. It happens
+    /// once. 0 waits for `everlog cluster init`.
+    pub bootstrap_expect: usize,
+    /// Accept addresses that other machines can reach although there is no TLS.
+    pub insecure: bool,
+    /// The feature level rises when all nodes have run a newer version for so long. 0 only by command.
+    pub upgrade_after_seconds: u64,
+    /// Records of the audit log are kept for so long. 0 for ever.
+    pub audit_days: u32,
+    pub api: Api,
+    /// Without it, everybody may do everything.
+    pub auth: Option<Auth>,
+    pub peer: Peer,
+    pub metrics: MetricsPort,
+    pub ui: Ui,
+    pub raft: Raft,
+    pub store: Store,
+    pub backup: Backup,
+    pub encryption: Encryption,
+    pub log: Log,
+    /// Limits and switches under the names that users of Temporal know.
+    pub dynamic: BTreeMap<String, toml::Value>,
+    /// All nodes that form the cluster, this one included. Empty means a cluster of one.
+    pub peers: Vec<Member>,
+}
+
+/// The port of the public API.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Api {
+    #[serde(deserialize_with = "resolved")]
+    pub listen: SocketAddr,
+    /// Where the same API is served over HTTP with JSON. Empty means nowhere.
+    #[serde(with = "optional_address")]
+    pub http_listen: Option<SocketAddr>,
+    /// What other nodes and clients are told to connect to. Empty means `listen`.
+    pub advertise: String,
+    /// So many connections are taken, on each of the two ports. 0 means a share of the files that the process may
+    /// open, here and for the other ports.
+    pub connections_max: usize,
+    /// A client is asked to connect anew after about so long, so that clients spread over the nodes again. 0 never.
+    pub connection_age_seconds: u32,
+    /// For gRPC, HTTP and the Web UI.
+    pub tls: Option<Tls>,
+}
+
+/// The port where nodes talk to each other and operators talk to a node.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Peer {
+    #[serde(deserialize_with = "resolved")]
+    pub listen: SocketAddr,
+    /// What other nodes are told to connect to. Empty means `listen`.
+    pub advertise: String,
+    pub connections_max: usize,
+    pub tls: Option<Tls>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct MetricsPort {
+    #[serde(deserialize_with = "resolved")]
+    pub listen: SocketAddr,
+    pub connections_max: usize,
+    pub tls: Option<Tls>,
+}
+
+/// The port of the Web UI, and of the cluster's own page.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Ui {
+    /// Empty means that it is not served.
+    #[serde(with = "optional_address")]
+    pub listen: Option<SocketAddr>,
+    /// The directory with the files of the Web UI. Empty means that the node gets them from the `temporal` program.
+    pub assets: PathBuf,
+    pub connections_max: usize,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Raft {
+    /// Raft groups of the cluster. Settled when the cluster is formed.
+    pub shards: u64,
+    /// Nodes that keep each shard of a new cluster. `everlog cluster replicas` changes it later.
+    pub replicas: u8,
+    /// How often a leader says that it is alive.
+    pub heartbeat_ms: u64,
+    /// A silent leader is given up after `election_max_ms` plus a random time between the two.
+    pub election_min_ms: u64,
+    pub election_max_ms: u64,
+    /// Most entries and most bytes of one message to a follower.
+    pub append_entries_max: u64,
+    pub append_bytes_max: u64,
+    /// A snapshot is taken after so many entries.
+    pub snapshot_entries: u64,
+    /// So many entries that are in the snapshot stay in the log for followers that are a little late.
+    pub snapshot_keep_entries: u64,
+    /// The rate limit of the snapshots that a node sends.
+    pub snapshot_bytes_per_second: u64,
+    /// A follower further behind than this gets a snapshot instead of entries.
+    pub lag_entries_max: u64,
+    /// How often a node looks whether it leads shards that another should lead. 0 never.
+    pub balance_ms: u64,
+    /// How often a node compares what it has written with the others. 0 never.
+    pub compare_ms: u64,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Store {
+    /// A segment of the log is preallocated with so many bytes.
+    pub segment_bytes: u64,
+    /// Entries that are in the tables leave the log when it takes more than so many bytes of the disk. A follower that
+    /// needs older ones gets a snapshot.
+    pub log_bytes_max: u64,
+    /// The most that is written and synced at once.
+    pub batch_bytes_max: usize,
+    /// Applied changes go to the tables' file after so many bytes, or so many seconds.
+    pub checkpoint_bytes: usize,
+    pub checkpoint_seconds: u64,
+    /// When the sorted tables take more than so many bytes, the rows of the oldest move into sled.
+    pub sorted_bytes_max: u64,
+    /// Memory for pages of the tables' file.
+    pub cache_bytes: u64,
+    /// New work is rejected when less than this is free on the disks of too many nodes, or less than a tenth of a
+    /// small disk. 0 never.
+    pub free_bytes_min: u64,
+    /// The scrub verifies every stored byte at least once in so many seconds.
+    pub scrub_seconds: u64,
+    /// Start also on a file system that has no synchronous files (NFS, ZFS, FUSE), where a power cut may damage the
+    /// tables. ext4, XFS, Btrfs and memtables of them have them.
+    pub unsafe_tables: bool,
+    /// Start although the last write of the log is damaged, and without it. For one start of a single node.
+    pub cut_damaged_end: bool,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Log {
+    pub format: LogFormat,
+    /// A level, or directives such as `info,everlog_raft::groups=debug`.
+    pub level: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
+
+/// Backups that the cluster makes by itself.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub struct Backup {
+    /// Where they go: a directory, or the URL of one in an object store. Empty means that none are made.
+    pub target: String,
+    pub every_seconds: u64,
+    /// So many backups of this cluster stay, and those that they build on.
+    pub keep: usize,
+    /// So many incremental backups follow a full one, at most.
+    pub increments_max: usize,
+}
+
+/// One node of the cluster, as the others know it.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields)]
+pub struct Member {
+    pub id: u64,
+    pub peer: String,
+    pub api: String,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            node_id: 1,
+            name: String::new(),
+            zone: String::new(),
+            upgrade_after_seconds: 86_400,
+            join: Vec::new(),
+            data_dir: PathBuf::from("everlog-data"),
+            bootstrap_expect: 0,
+            insecure: false,
+            api: Api::default(),
+            auth: None,
+            audit_days: 90,
+            peer: Peer::default(),
+            metrics: MetricsPort::default(),
+            ui: Ui::default(),
+            raft: Raft::default(),
+            store: Store::default(),
+            backup: Backup::default(),
+            encryption: Encryption::default(),
+            log: Log::default(),
+            dynamic: BTreeMap::new(),
+            peers: Vec::new(),
+        }
+    }
+}
+
+impl Default for Api {
+    fn default() -> Self {
+        let listen = SocketAddr::from(([127, 0, 0, 1], 7233));
+        Self {
+            listen,
+            http_listen: None,
+            advertise: String::new(),
+            connections_max: 0,
+            connection_age_seconds: 300,
+            tls: None,
+        }
+    }
+}
+
+impl Default for Peer {
+    fn default() -> Self {
+        let listen = SocketAddr::from(([127, 0, 0, 1], 7333));
+        Self { listen, advertise: String::new(), connections_max: 0, tls: None }
+    }
+}
+
+impl Default for MetricsPort {
+    fn default() -> Self {
+        Self { listen: SocketAddr::from(([127, 0, 0, 1], 7433)), connections_max: 0, tls: None }
+    }
+}
+
+impl Default for Raft {
+    /// The library gives a leader a lease of `election_max_ms` and starts counting the election
+    /// timeout after it, so these figures replace a silent leader in 1.3 to 1.6 seconds, and a leader
+    /// may be silent for six heartbeats before anyone stirs.
+    fn default() -> Self {
+        Self {
+            shards: 16,
+            replicas: REPLICAS_DEFAULT,
+            heartbeat_ms: 200,
+            election_min_ms: 500,
+            election_max_ms: 800,
+            append_entries_max: 512,
+            append_bytes_max: 4 << 20,
+            snapshot_entries: 20_000,
+            snapshot_keep_entries: 5_000,
+            snapshot_bytes_per_second: 100 << 20,
+            lag_entries_max: 40_000,
+            balance_ms: 2_000,
+            compare_ms: 60_000,
+        }
+    }
+}
+
+impl Default for Store {
+    fn default() -> Self {
+        let Options { wal, checkpoint, cache_bytes, scrub_period, .. } = Options::default();
+        Self {
+            segment_bytes: wal.segment_bytes,
+            log_bytes_max: wal.log_bytes_max,
+            batch_bytes_max: wal.batch_bytes_max,
+            checkpoint_bytes: checkpoint.memtable_bytes_max,
+            checkpoint_seconds: checkpoint.every.as_secs(),
+            sorted_bytes_max: checkpoint.sorted_bytes_max,
+            cache_bytes,
+            free_bytes_min: 1 << 30,
+            scrub_seconds: scrub_period.as_secs(),
+            unsafe_tables: false,
+            cut_damaged_end: false,
+        }
+    }
+}
+
+impl Default for Backup {
+    fn default() -> Self {
+        Self { target: String::new(), increments_max: 5, every_seconds: 3_600, keep: 24 }
+    }
+}
+
+impl Default for Log {
+    fn default() -> Self {
+        Self { format: LogFormat::Text, level: "info".to_owned() }
+    }
+}
+
+impl Config {
+    /// Rejects what cannot work together, with the name of the key that is wrong.
+    pub fn validate(&self) -> Result<(), Error> {
+        let raft = &self.raft;
+        require(self.node_id > 0, "node_id", "must not be 0")?;
+        require((1..=SHARDS_MAX).contains(&raft.shards), "raft.shards", "must be 1 to 64")?;
+        require(matches!(raft.replicas, 3 | 5), "raft.replicas", "must be 3 or 5")?;
+        require(self.zone.len() <= 253, "zone", "must not have more than 253 bytes")?;
+        require(raft.heartbeat_ms >= 20, "raft.heartbeat_ms", "must be at least 20")?;
+        require(
+            raft.election_min_ms >= 2 * raft.heartbeat_ms,
+            "raft.election_min_ms",
+            "must be at least two heartbeats",
+        )?;
+        require(
+            raft.election_max_ms > raft.election_min_ms,
+            "raft.election_max_ms",
+            "must exceed election_min_ms",
+        )?;
+        require(raft.append_entries_max > 0, "raft.append_entries_max", "must not be 0")?;
+        require(
+            (1..=APPEND_BYTES_MAX as u64).contains(&raft.append_bytes_max),
+            "raft.append_bytes_max",
+            "must be between 1 byte and 16 MiB",
+        )?;
+        require(
+            raft.lag_entries_max > raft.snapshot_entries,
+            "raft.lag_entries_max",
+            "must exceed snapshot_entries, or a snapshot cannot bring a follower close enough",
+        )?;
+        require(
+            raft.snapshot_bytes_per_second >= 1 << 20,
+            "raft.snapshot_bytes_per_second",
+            "must be at least 1 MiB",
+        )?;
+        require(self.store.segment_bytes >= 1 << 20, "store.segment_bytes", "must be at least 1 MiB")?;
+        require(
+            self.store.log_bytes_max / LOG_SEGMENTS_MIN >= self.store.segment_bytes,
+            "store.log_bytes_max",
+            "must be at least four times segment_bytes",
+        )?;
+        require(self.store.cache_bytes >= 1 << 20, "store.cache_bytes", "must be at least 1 MiB")?;
+        require(self.store.checkpoint_seconds > 0, "store.checkpoint_seconds", "must not be 0")?;
+        require(
+            (1..=365 * 86_400).contains(&self.store.scrub_seconds),
+            "store.scrub_seconds",
+            "must be between 1 second and a year",
+        )?;
+        require(self.backup.every_seconds > 0, "backup.every_seconds", "must not be 0")?;
+        require(self.backup.keep > 0, "backup.keep", "must not be 0")?;
+        require(self.peers.len() <= FOUNDERS_MAX, "peers", "must not be more than 7; further nodes join")?;
+        let mut ids: Vec<u64> = self.peers.iter().map(|peer| peer.id).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        require(ids.len() == self.peers.len(), "peers", "must have different ids")?;
+        require(!ids.contains(&0), "peers", "must not have the id 0")?;
+        require(self.peers.is_empty() || ids.contains(&self.node_id), "peers", "must contain this node")?;
+        require(
+            self.bootstrap_expect == 0 || self.bootstrap_expect == self.members().len(),
+            "bootstrap_expect",
+            "must be 0, or the number of peers (1 without peers)",
+        )?;
+        require(self.name.len() <= 253, "name", "must not have more than 253 bytes")?;
+        require(
+            self.join.is_empty()
+                || !self.me().peer.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified()),
+            "peer.advertise",
+            "must say where the other nodes reach this one",
+        )?;
+        self.validate_security()
+    }
+
+    /// All nodes of the cluster to be formed; this one alone if no peers are configured.
+    pub fn members(&self) -> Vec<Member> {
+        if self.peers.is_empty() { vec![self.me()] } else { self.peers.clone() }
+    }
+
+    /// This node, as the others should know it.
+    pub fn me(&self) -> Member {
+        let advertised = |advertise: &str, listen: SocketAddr| match advertise {
+            "" => listen.to_string(),
+            given => given.to_owned(),
+        };
+        self.peers.iter().find(|peer| peer.id == self.node_id).cloned().unwrap_or_else(|| Member {
+            id: self.node_id,
+            peer: advertised(&self.peer.advertise, self.peer.listen),
+            api: advertised(&self.api.advertise, self.api.listen),
+        })
+    }
+
+    /// The same for a node whose number and shards come from the cluster that it has joined.
+    pub fn joined(mut self, node_id: u64, shards: u64) -> Config {
+        let me = self.me();
+        (self.peer.advertise, self.api.advertise, self.raft.shards) = (me.peer, me.api, shards);
+        Config { node_id, bootstrap_expect: 0, peers: Vec::new(), ..self }
+    }
+
+    /// The whole configuration as a file that would give the same.
+    pub fn to_toml(&self) -> Result<String, Error> {
+        toml::to_string_pretty(self).map_err(|error| Error::Render(error.to_string()))
+    }
+}
+
+impl Store {
+    /// The same in the store's terms.
+    pub fn options(&self) -> Options {
+        let (cache_bytes, unsafe_tables) = (self.cache_bytes, self.unsafe_tables);
+        let mut options = Options { cache_bytes, unsafe_tables, ..Options::default() };
+        options.scrub_period = Duration::from_secs(self.scrub_seconds);
+        options.wal.segment_bytes = self.segment_bytes;
+        options.wal.log_bytes_max = self.log_bytes_max;
+        options.wal.batch_bytes_max = self.batch_bytes_max;
+        options.checkpoint.memtable_bytes_max = self.checkpoint_bytes;
+        options.checkpoint.sorted_bytes_max = self.sorted_bytes_max;
+        options.checkpoint.every = Duration::from_secs(self.checkpoint_seconds);
+        options
+    }
+}
+
+/// An address, or a host's name with a port.
+fn resolved<'de, D: serde::Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
+    resolve(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+}
+
+fn resolve(text: &str) -> Result<SocketAddr, String> {
+    let found = text.to_socket_addrs().map_err(|error| format!("`{text}` is not an address: {error}"))?;
+    // Clients take `localhost` for the first of these.
+    found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("`{text}` has no address"))
+}
+
+/// An address, or an empty text for none.
+mod optional_address {
+    use std::net::SocketAddr;
+
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    pub(super) fn serialize<S: Serializer>(address: &Option<SocketAddr>, to: S) -> Result<S::Ok, S::Error> {
+        match address {
+            Some(address) => to.collect_str(address),
+            None => to.serialize_str(""),
+        }
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
+        let text = String::deserialize(from)?;
+        if text.is_empty() { Ok(None) } else { super::resolve(&text).map(Some).map_err(D::Error::custom) }
+    }
+}
+
+fn require(holds: bool, key: &'static str, why: &'static str) -> Result<(), Error> {
+    if holds { Ok(()) } else { Err(Error::Invalid { key, why }) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_are_valid_and_round_trip() {
+        let config = Config::default();
+        config.validate().expect("the defaults are valid");
+        let text = config.to_toml().expect("renders");
+        assert_eq!(toml::from_str::<Config>(&text).expect("parses"), config);
+    }
+
+    #[test]
+    fn the_document_shows_the_defaults() {
+        let document = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md"));
+        let defaults = Config::default().to_toml().expect("renders");
+        assert!(
+            document.contains(&format!("```toml\n{defaults}```\n")),
+            "`everlog config show` says\n{defaults}"
+        );
+    }
+
+    #[test]
+    fn a_port_may_be_given_with_the_name_of_its_host() {
+        let config: Config = toml::from_str("[api]\nlisten = \"localhost:7233\"").expect("parses");
+        assert_eq!(config.api.listen, Config::default().api.listen);
+        assert!(toml::from_str::<Config>("[api]\nlisten = \"localhost\"").is_err());
+    }
+
+    #[test]
+    fn an_open_port_without_tls_is_rejected() {
+        let mut config = Config::default();
+        config.peer.listen = SocketAddr::from(([0, 0, 0, 0], 7333));
+        assert!(matches!(config.validate(), Err(Error::Invalid { key: "peer.listen", .. })));
+        config.insecure = true;
+        config.validate().expect("the operator insisted");
+    }
+
+    #[test]
+    fn this_node_must_be_among_the_peers() {
+        let config = Config {
+            node_id: 3,
+            peers: vec![Member { id: 1, peer: "a:1".into(), api: "a:2".into() }],
+            ..Config::default()
+        };
+        assert!(matches!(config.validate(), Err(Error::Invalid { key: "peers", .. })));
+    }
+}

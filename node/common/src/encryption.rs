@@ -1,0 +1,130 @@
+//! The operator's master keys, for data directories and backups.
+
+use std::{
+    fs,
+    io::{self, Read as _},
+    process::{Command, Stdio},
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use everlog_raft_store::Key;
+use serde::{Deserialize, Serialize};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_LOOK_EVERY: Duration = Duration::from_millis(10);
+const COMMAND_OUTPUT_BYTES_MAX: u64 = 1 << 20;
+
+/// Where the master keys come from. Without either, nothing is encrypted.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq, clap::Args)]
+#[serde(deny_unknown_fields, default)]
+pub struct Encryption {
+    /// A file with a master key on each line: 32 bytes in Base64. The first one encrypts.
+    #[arg(
+        long,
+        global = true,
+        default_value = "",
+        hide_default_value = true,
+        env = "EVERLOG__ENCRYPTION__KEY_FILE"
+    )]
+    pub key_file: String,
+    /// A shell command that prints the same.
+    #[arg(
+        long,
+        global = true,
+        default_value = "",
+        hide_default_value = true,
+        env = "EVERLOG__ENCRYPTION__KEY_COMMAND"
+    )]
+    pub key_command: String,
+}
+
+impl Encryption {
+    /// Reads them anew, and blocks. None only if there is no encryption.
+    pub fn keys(&self) -> Result<Vec<Key>> {
+        let text = match (self.key_file.as_str(), self.key_command.as_str()) {
+            ("", "") => return Ok(Vec::new()),
+            (file, "") => {
+                let text = fs::read(file).with_context(|| format!("the key file {file} cannot be read"))?;
+                // A key must not be lost in a power cut that its data survives. A read-only mount may reject this.
+                for path in fs::canonicalize(file).iter().flat_map(|path| path.ancestors().take(2)) {
+                    let _ = fs::File::open(path).and_then(|it| it.sync_all());
+                }
+                text
+            }
+            (file, command) => {
+                ensure!(file.is_empty(), "set `encryption.key_file` or `encryption.key_command`, not both");
+                output_of(command, COMMAND_TIMEOUT)?
+            }
+        };
+        let lines = text.split(u8::is_ascii_whitespace).filter(|line| !line.is_empty());
+        let keys: Option<Vec<Key>> =
+            lines.map(|line| Some(Key(STANDARD.decode(line).ok()?.try_into().ok()?))).collect();
+        keys.filter(|keys| !keys.is_empty())
+            .context("a master key is 32 bytes in Base64, as from `openssl rand -base64 32`")
+    }
+}
+
+/// Runs the key command, and kills it when its time is over.
+fn output_of(command: &str, within: Duration) -> Result<Vec<u8>> {
+    let mut shell = Command::new("sh");
+    let mut child = shell
+        .args(["-c", command])
+        .stdout(Stdio::piped())
+        .spawn()
+        .context("the key command cannot be run")?;
+    let (sender, printed) = mpsc::channel();
+    let stdout = child.stdout.take().context("the key command has no output")?;
+    thread::spawn(move || sender.send(io::read_to_string(stdout.take(COMMAND_OUTPUT_BYTES_MAX))));
+    let deadline = Instant::now() + within;
+    while Instant::now() < deadline {
+        if let Some(status) = child.try_wait()? {
+            ensure!(status.success(), "the key command has failed: {status}");
+            let Ok(text) = printed.recv_timeout(deadline.saturating_duration_since(Instant::now())) else {
+                break;
+            };
+            return Ok(text?.into_bytes());
+        }
+        thread::sleep(COMMAND_LOOK_EVERY);
+    }
+    child.kill().and_then(|()| child.wait())?;
+    bail!("the key command has not ended within {within:?}")
+}
+
+/// The size of a data key that a master key has sealed.
+pub const WRAPPED_BYTES: usize = size_of::<Key>() + Key::OVERHEAD_BYTES;
+const WRAPPED: &[u8] = b"everlog data key 1";
+
+pub fn wrap(master: &Key, key: &Key) -> io::Result<Vec<u8>> {
+    master.seal(WRAPPED, &key.0)
+}
+
+pub fn unwrap(masters: &[Key], wrapped: &[u8]) -> Result<Key> {
+    ensure!(!masters.is_empty(), "it is encrypted, and neither a key file nor a key command is given");
+    let key = masters.iter().find_map(|master| master.open(WRAPPED, wrapped)?.try_into().ok());
+    key.map(Key).context("none of the master keys opens it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrapped_key_is_read_as_it_was() {
+        let (master, key) = (Key([1; 32]), Key([2; 32]));
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/data-key-1.bin");
+        let wrapped = everlog_engine::testing::golden_file(path, || wrap(&master, &key).unwrap());
+        assert_eq!(unwrap(&[master], &wrapped).unwrap().0, key.0);
+    }
+
+    #[test]
+    fn a_key_command_prints_fails_or_is_ended() {
+        assert_eq!(output_of("echo key", COMMAND_TIMEOUT).unwrap(), b"key\n");
+        assert!(output_of("echo key; exit 3", COMMAND_TIMEOUT).is_err());
+        let late = output_of("exec sleep 600", COMMAND_LOOK_EVERY).unwrap_err();
+        assert!(late.to_string().contains("has not ended"), "{late}");
+    }
+}

@@ -1,0 +1,27 @@
+//! Figures of the process. Some have the names that Temporal's runtime gives to their nearest relatives.
+
+use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
+
+use super::Metrics;
+
+pub fn report(metrics: &Metrics) {
+    let build = metrics.add("everlog_build_info", "The version of this node", Family::<_, Gauge>::default());
+    build.get_or_create(&[("version", env!("CARGO_PKG_VERSION"))]).set(1);
+    metrics.add("restarts", "Starts of this process", <Counter>::default()).inc();
+    let gauge = |name, help| metrics.add(name, help, <Gauge>::default());
+    let (tasks, runtime) =
+        (gauge("num_goroutines", "Tasks of the runtime"), tokio::runtime::Handle::current());
+    let memory = [
+        ("VmRSS:", gauge("process_resident_memory_bytes", "Bytes of memory in use")),
+        ("RssAnon:", gauge("memory_allocated", "Bytes of memory in use that no file backs")),
+        ("RssAnon:", gauge("memory_heap", "The same")),
+    ];
+    metrics.on_scrape(move || {
+        tasks.set(runtime.metrics().num_alive_tasks() as i64);
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        for (name, gauge) in &memory {
+            let kibibytes = status.split_whitespace().skip_while(|word| word != name).nth(1);
+            gauge.set(kibibytes.and_then(|it| it.parse::<i64>().ok()).unwrap_or_default() << 10);
+        }
+    });
+}

@@ -1,0 +1,104 @@
+//! The open entities of a server whose clock skips the time in which nobody does anything.
+
+#[cfg(test)]
+mod scenarios;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{
+    base::{
+        key::{RunKey, WorkflowKey},
+        rows::{Rows, StoredState, execution_key},
+        time::Time,
+    },
+    entity::entry::{Entry, Part},
+    schedule::{self, ScheduleKey, state::ScheduleState},
+    standalone::{self, StandaloneRun, state::Standalone},
+    workflow::{
+        execution::{Activity, Execution},
+        pending,
+    },
+};
+
+/// What was applied of all that is open.
+#[derive(Debug, Default)]
+pub struct Pending {
+    runs: BTreeMap<RunKey, Arc<Execution>>,
+    standalones: BTreeMap<StandaloneRun, Arc<Standalone>>,
+    schedules: BTreeMap<ScheduleKey, Arc<ScheduleState>>,
+}
+
+impl Pending {
+    /// Takes in an entry that was applied to these rows.
+    pub fn apply(&mut self, entry: &Entry, rows: &impl Rows) {
+        for part in &entry.parts {
+            match part {
+                Part::Workflow(changes) => {
+                    for change in changes {
+                        let execution = state::<Execution>(rows, &execution_key(&change.run));
+                        put(&mut self.runs, &change.run, execution.filter(|it| !pending::is_settled(it)));
+                    }
+                }
+                Part::Standalone(changes) => {
+                    for change in changes {
+                        let state = state::<Standalone>(rows, &standalone::rows::state_key(&change.run));
+                        put(&mut self.standalones, &change.run, state.filter(|it| it.is_running()));
+                    }
+                }
+                Part::Schedule(change) => {
+                    let bytes = rows.get(&schedule::rows::state_key(&change.key));
+                    let state = bytes.and_then(|bytes| ScheduleState::decode(&bytes).ok()).map(Arc::new);
+                    put(&mut self.schedules, &change.key, state.filter(|it| it.is_open()));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// When something falls due. That is now while anybody works, or is to; never if all wait for the world. Nobody
+    /// works on an attempt of an activity that was left to somebody else.
+    pub fn next_due(&self, now: Time, is_left: &dyn Fn(&RunKey, &Activity) -> bool) -> Option<Time> {
+        let runs = self.runs.iter().filter_map(|(run, execution)| {
+            match pending::is_worked_on(execution, now, |activity| is_left(run, activity)) {
+                true => Some(now),
+                false => pending::wake_at(execution),
+            }
+        });
+        let standalones = self.standalones.values().filter_map(|state| match state.is_worked_on(now) {
+            true => Some(now),
+            false => state.next_due(now),
+        });
+        let schedules = self.schedules.values().filter_map(|state| match self.has_news(state) {
+            true => Some(now),
+            false => state.wake,
+        });
+        runs.chain(standalones).chain(schedules).min()
+    }
+
+    /// Whether a schedule is about to act, or to hear that a workflow of its has ended.
+    fn has_news(&self, state: &ScheduleState) -> bool {
+        let listens = !state.buffered.is_empty() || state.pauses_on_failure();
+        !state.launching.is_empty()
+            || state.running.iter().any(|running| {
+                let workflow = WorkflowKey::new(state.key.namespace_id(), &running.workflow_id);
+                running.stop.is_some_and(|stop| !stop.delivered) || (listens && !self.is_open(workflow))
+            })
+    }
+
+    fn is_open(&self, workflow: WorkflowKey) -> bool {
+        let first = workflow.run("");
+        self.runs.range(first..).next().is_some_and(|(run, _)| run.workflow == workflow)
+    }
+}
+
+/// A state that cannot be read is out of service, and waits for nothing.
+fn state<S: StoredState>(rows: &impl Rows, key: &[u8]) -> Option<Arc<S>> {
+    rows.state(key).ok().flatten()
+}
+
+fn put<K: Ord + Clone, S>(open: &mut BTreeMap<K, S>, key: &K, state: Option<S>) {
+    match state {
+        Some(state) => open.insert(key.clone(), state),
+        None => open.remove(key),
+    };
+}

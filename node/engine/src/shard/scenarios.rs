@@ -1,0 +1,669 @@
+//! What the shard does with many requests at once, with large ones, and with many tasks that nobody takes.
+
+use std::{collections::VecDeque, time::Duration};
+
+use everlog_proto::api::{
+    common::v1::{Memo, Payload, Payloads, SearchAttributes, WorkflowExecution, WorkflowType},
+    enums::v1::WorkflowExecutionStatus,
+    failure::v1::Failure,
+    schedule::v1::{Schedule, ScheduleAction, schedule_action::Action},
+    taskqueue::v1::TaskQueue,
+    workflow::v1::NewWorkflowExecutionInfo,
+    workflowservice::v1::{
+        CreateScheduleRequest, SignalWorkflowExecutionRequest, StartActivityExecutionRequest,
+        StartWorkflowExecutionRequest, UpdateScheduleRequest,
+    },
+};
+use expect_test::expect;
+use prost::Message;
+
+use super::{
+    ACTORS_IDLE_MAX, ENTRY_BYTES_FULL, ENTRY_RECORDS_MAX, Input, Offer, Output, Shard,
+    actors::{WOKEN_MAX, WOKEN_TIMEOUT},
+    proposer::ENTRY_OUTPUT_BYTES_FULL,
+};
+use crate::{
+    base::{
+        key::{SLOTS, WorkflowKey},
+        limits::Limits,
+        nesting,
+        payload::keywords,
+        reject::Reject,
+        rows::{Rows, execution_key},
+        time::Time,
+    },
+    deployment::{DeploymentKey, request::DeploymentRequest},
+    entity::entry::Entry,
+    schedule::{
+        request::ScheduleRequest,
+        state::{Given, ScheduleKey},
+    },
+    standalone::{Kind, StandaloneKey, request::StandaloneRequest},
+    testing::{MemoryTables, Scenario, Written},
+    workflow::{execution::Execution, request::Request},
+};
+
+const SIGNAL_BYTES: usize = 1 << 20;
+
+fn signal(bytes: usize) -> Request {
+    let payload = Payload { data: vec![b'x'; bytes], ..Payload::default() };
+    Request::Signal(Box::new(SignalWorkflowExecutionRequest {
+        workflow_execution: Some(WorkflowExecution { workflow_id: "order".into(), ..Default::default() }),
+        signal_name: "signal".into(),
+        input: Some(Payloads { payloads: vec![payload] }),
+        ..Default::default()
+    }))
+}
+
+/// Sends signals while an entry is on its way, so that all of them are decided together. Returns the
+/// bytes of the entries that they became.
+fn entries_of(signals: usize, bytes: usize) -> Vec<usize> {
+    let mut scenario = Scenario::new(Limits::default());
+    scenario.tell("start order");
+    scenario.tell("hold");
+    scenario.tell("signal order first");
+    for _ in 0..signals {
+        scenario.call("order", signal(bytes));
+    }
+    scenario.tell("commit");
+    let sizes = scenario.sizes.clone();
+    let signals_there = scenario.end().lines().filter(|line| line.contains("Signaled")).count();
+    assert_eq!(signals_there, signals + 1, "every signal is there once");
+    // Those of the start and of the first signal come first.
+    sizes[2..].to_vec()
+}
+
+#[test]
+fn a_thousand_signals_are_one_entry() {
+    assert_eq!(entries_of(1_000, 10).len(), 1);
+}
+
+#[test]
+fn large_signals_are_cut_into_entries_that_a_log_can_take() {
+    const SIGNALS: usize = 40;
+    let sizes = entries_of(SIGNALS, SIGNAL_BYTES);
+    let most = ENTRY_BYTES_FULL + 2 * SIGNAL_BYTES;
+    assert!(sizes.iter().all(|size| *size <= most), "{sizes:?} are at most {most}");
+    assert!(sizes.len() >= SIGNALS * SIGNAL_BYTES / most, "{sizes:?}");
+}
+
+#[test]
+fn steady_requests_keep_back_neither_offers_nor_time_outs() {
+    let (mut shard, mut tables, mut now) =
+        (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let start = StartWorkflowExecutionRequest {
+        workflow_id: "order".into(),
+        workflow_type: Some(WorkflowType { name: "Type".into() }),
+        task_queue: Some(TaskQueue { name: "q".into(), ..Default::default() }),
+        workflow_run_timeout: Some(crate::base::time::proto_duration(Duration::from_secs(1))),
+        ..Default::default()
+    };
+    let key = WorkflowKey::new("n", "order");
+    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(now, Input::request(0, (key.clone(), Request::Start(Box::new(start)))), &tables);
+    let mut is_offered = false;
+    for call in 1..120 {
+        shard.end_turn(now, &tables);
+        let outputs: Vec<Output> = std::iter::from_fn(|| shard.poll()).collect();
+        // The next signal comes while the entry of the last one is on its way.
+        now = now + Duration::from_millis(10);
+        shard.handle(now, Input::request(call, (key.clone(), signal(1))), &tables);
+        for output in outputs {
+            is_offered |= matches!(output, Output::Offer(_));
+            if let Output::Propose { proposal, entry, .. } = output {
+                tables.apply(&entry).expect("a committed entry applies");
+                shard.handle(now, Input::Committed { proposal }, &tables);
+            }
+        }
+    }
+    assert_eq!((is_offered, tables.executions()[0].is_running()), (true, false));
+}
+
+/// The bytes of the entries that large requests become which wait while the first is on its way.
+fn entries_of_all(first: Input, large: impl IntoIterator<Item = Input>) -> Vec<usize> {
+    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let (mut on_their_way, mut sizes) = (VecDeque::new(), Vec::new());
+    let mut turn = |shard: &mut Shard, tables: &MemoryTables, on_their_way: &mut VecDeque<_>| {
+        shard.end_turn(now, tables);
+        while let Some(output) = shard.poll() {
+            if let Output::Propose { proposal, entry, .. } = output {
+                sizes.push(entry.encode().len());
+                on_their_way.push_back((proposal, entry));
+            }
+        }
+    };
+    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(now, first, &tables);
+    turn(&mut shard, &tables, &mut on_their_way);
+    for input in large {
+        shard.handle(now, input, &tables);
+    }
+    while let Some((proposal, entry)) = on_their_way.pop_front() {
+        tables.apply(&entry).expect("a committed entry applies");
+        shard.handle(now, Input::Committed { proposal }, &tables);
+        turn(&mut shard, &tables, &mut on_their_way);
+    }
+    sizes
+}
+
+#[test]
+fn whatever_an_entry_speaks_of_has_the_same_bound() {
+    const REQUESTS: u64 = 40;
+    const BYTES: usize = SIGNAL_BYTES;
+    let payload = || Payload { data: vec![b'x'; BYTES], ..Payload::default() };
+    let input = || Some(Payloads { payloads: vec![payload()] });
+
+    let key = DeploymentKey::new("n", "shop");
+    let deployment = |call, request| Input::request(call, (key.clone(), request));
+    let (build_id, request_id, identity) = ("1".to_owned(), String::new(), String::new());
+    let create = DeploymentRequest::Create { request_id: "r".into(), identity: String::new(), others: 0 };
+    let version = DeploymentRequest::CreateVersion { build_id, request_id, identity };
+    let metadata = (2..=REQUESTS).map(|call| {
+        let upsert = [("key".to_owned(), Given::from(payload().encode_to_vec()))].into();
+        let (build_id, identity) = ("1".to_owned(), String::new());
+        deployment(call, DeploymentRequest::UpdateMetadata { build_id, upsert, remove: vec![], identity })
+    });
+    let of_deployment =
+        entries_of_all(deployment(0, create), [deployment(1, version)].into_iter().chain(metadata));
+
+    let key = ScheduleKey::new("n", "nightly");
+    let schedule = |input| {
+        let start = NewWorkflowExecutionInfo { workflow_id: "w".into(), input, ..Default::default() };
+        let action = Some(ScheduleAction { action: Some(Action::StartWorkflow(start)) });
+        Some(Schedule { action, ..Schedule::default() })
+    };
+    let create = CreateScheduleRequest { schedule: schedule(None), ..Default::default() };
+    let create = ScheduleRequest::Create(Box::new(create));
+    let updates = (1..=REQUESTS).map(|call| {
+        let request = UpdateScheduleRequest { schedule: schedule(input()), ..Default::default() };
+        Input::request(call, (key.clone(), ScheduleRequest::Update(Box::new(request))))
+    });
+    let of_schedule = entries_of_all(Input::request(0, (key.clone(), create)), updates);
+
+    let activity = |call: u64, input| {
+        let request = StartActivityExecutionRequest { input, ..Default::default() };
+        let key = StandaloneKey::new(Kind::Activity, "n", &call.to_string());
+        Input::request(call, (key, StandaloneRequest::StartActivity(Box::new(request))))
+    };
+    let starts = (1..=REQUESTS).map(|call| activity(call, input()));
+    let of_activities = entries_of_all(activity(0, None), starts);
+
+    for sizes in [of_deployment, of_schedule, of_activities] {
+        let all: usize = sizes.iter().sum();
+        assert!(all > (REQUESTS as usize - 2) * BYTES, "everything is there: {sizes:?}");
+        assert!(sizes.iter().all(|size| *size <= ENTRY_BYTES_FULL + 2 * BYTES), "{sizes:?}");
+    }
+}
+
+/// The most that one entry writes, when requests arrive together at workflows that were started like this.
+fn most_written(
+    runs: usize,
+    start: &StartWorkflowExecutionRequest,
+    request: impl Fn() -> Request,
+) -> Written {
+    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    let mut together = |request: &dyn Fn() -> Request| {
+        for run in 0..runs {
+            let key = WorkflowKey::new("n", &run.to_string());
+            shard.handle(now, Input::request(run as u64, (key, request())), &tables);
+        }
+        shard.end_turn(now, &tables);
+        let (mut most, mut changes) = (Written::default(), 0);
+        while let Some(output) = shard.poll() {
+            if let Output::Propose { proposal, entry, .. } = output {
+                tables.apply(&entry).expect("a committed entry applies");
+                shard.handle(now, Input::Committed { proposal }, &tables);
+                changes += entry.parts.len();
+                most = std::cmp::max_by_key(most, std::mem::take(&mut tables.written), |it| it.bytes);
+            }
+        }
+        assert_eq!(changes, runs);
+        most
+    };
+    together(&|| Request::Start(Box::new(start.clone())));
+    together(&request)
+}
+
+#[test]
+fn small_requests_that_write_much_are_cut_into_several_entries() {
+    let terminate = || Request::Terminate(Box::default());
+    let fields =
+        [("large".to_owned(), Payload { data: vec![b'x'; SIGNAL_BYTES], ..Payload::default() })].into();
+    let start = StartWorkflowExecutionRequest { memo: Some(Memo { fields }), ..Default::default() };
+    let written = most_written(20, &start, terminate);
+    assert!(written.bytes <= ENTRY_OUTPUT_BYTES_FULL + 3 * SIGNAL_BYTES, "{written:?}");
+
+    const RUNS: usize = 160;
+    const KEYWORDS: usize = 250;
+    let indexed_fields = [("List".to_owned(), keywords((0..KEYWORDS).map(|word| word.to_string())))].into();
+    let search_attributes = Some(SearchAttributes { indexed_fields });
+    let start = StartWorkflowExecutionRequest { search_attributes, ..Default::default() };
+    let written = most_written(RUNS, &start, terminate);
+    assert!(written.removed < RUNS * KEYWORDS, "{written:?}");
+}
+
+#[test]
+fn deletions_of_long_histories_of_one_workflow_id_are_cut_into_several_entries() {
+    const RUNS: usize = 8;
+    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let key = WorkflowKey::new("n", "cron");
+    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    for run in 0..RUNS {
+        let run = key.run(&run.to_string());
+        let closed = Execution {
+            key: Some(run.clone()),
+            status: WorkflowExecutionStatus::Completed as i32,
+            close_time: Some(now),
+            next_event_id: 50_000,
+            ..Execution::default()
+        };
+        tables.put_state(execution_key(&run), closed.into());
+        let delete = Request::Delete { run_id: run.run_id.to_string() };
+        shard.handle(now, Input::request(0, (key.clone(), delete)), &tables);
+    }
+    shard.end_turn(now, &tables);
+    let deleted = std::iter::from_fn(|| shard.poll()).map(|output| match output {
+        Output::Propose { entry, .. } => entry.of_runs().count(),
+        _ => 0,
+    });
+    assert_eq!(deleted.sum::<usize>(), 2, "the others wait for this entry");
+}
+
+#[test]
+fn what_replicas_could_not_read_is_rejected_alone() {
+    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    // The event of a start holds the failure one level deeper than the request.
+    const READABLE: u64 = nesting::LEVELS_MAX as u64 - 1;
+    for levels in READABLE - 1..=READABLE + 1 {
+        let mut failure = Failure::default();
+        (1..levels)
+            .for_each(|_| failure = Failure { cause: Some(Box::new(failure.clone())), ..Failure::default() });
+        let request = StartWorkflowExecutionRequest {
+            workflow_type: Some(WorkflowType { name: "t".into() }),
+            task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+            continued_failure: Some(failure),
+            ..Default::default()
+        };
+        let workflow = WorkflowKey::new("n", &levels.to_string());
+        let input = Input::request(levels, (workflow, Request::Start(Box::new(request))));
+        shard.handle(now, input, &tables);
+    }
+    let mut answers = Vec::new();
+    shard.end_turn(now, &tables);
+    while let Some(output) = shard.poll() {
+        match output {
+            Output::Propose { proposal, entry, .. } => {
+                tables.apply(&entry).expect("a committed entry applies");
+                shard.handle(now, Input::Committed { proposal }, &tables);
+            }
+            Output::ReadIndex { read } => shard.handle(now, Input::ReadReady { read }, &tables),
+            Output::Reply { call, reply } => answers.push((call, reply.map(|_| ()))),
+            _ => {}
+        }
+    }
+    answers.sort_by_key(|(call, _)| *call);
+    assert!(
+        matches!(&answers[..], [(_, Ok(())), (_, Ok(())), (_, Err(Reject::InvalidArgument(_)))]),
+        "{answers:?}"
+    );
+}
+
+#[test]
+fn more_records_than_an_entry_takes_go_into_the_next() {
+    let sizes = entries_of(ENTRY_RECORDS_MAX + 1, 1);
+    assert_eq!(sizes.len(), 2);
+}
+
+#[test]
+fn workflows_that_wait_for_a_worker_keep_no_actor_and_are_offered_again() {
+    const WORKFLOWS: usize = 3 * ACTORS_IDLE_MAX;
+    let mut scenario = Scenario::new(Limits::default());
+    for number in 0..WORKFLOWS {
+        scenario.tell(&format!("start order-{number}"));
+    }
+    assert_eq!(scenario.actors(), ACTORS_IDLE_MAX, "the others are parked");
+    assert_eq!(scenario.offers_of(None), WORKFLOWS);
+    scenario.tell("wait 3s");
+    assert_eq!(
+        scenario.offers_of(None),
+        2 * WORKFLOWS,
+        "every task is offered again after the first interval"
+    );
+    assert_eq!(scenario.actors(), ACTORS_IDLE_MAX);
+    // One that was parked goes on as if it had not been.
+    scenario.tell("take order-0");
+    scenario.tell("finish order-0 complete=done");
+    let told = scenario.end();
+    assert!(told.contains("WorkflowExecutionCompleted"), "{told}");
+}
+
+#[test]
+fn a_queue_that_rejects_is_asked_again_soon_and_then_less_often() {
+    const WORKFLOWS: usize = 2 * ACTORS_IDLE_MAX;
+    // The first was parked, the last has an actor.
+    for number in [0, WORKFLOWS - 1] {
+        let mut scenario = Scenario::new(Limits::default());
+        for number in 0..WORKFLOWS {
+            scenario.tell(&format!("start order-{number}"));
+        }
+        let id = &format!("order-{number}");
+        let before = scenario.offers_of(Some(id));
+        scenario.reject_offer(id);
+        scenario.tell("wait 300ms");
+        assert_eq!(scenario.offers_of(Some(id)), before + 1, "{id} is offered again soon");
+        scenario.reject_offer(id);
+        scenario.tell("wait 300ms");
+        assert_eq!(scenario.offers_of(Some(id)), before + 1, "{id} is offered less often now");
+        for _ in 0..20 {
+            scenario.reject_offer(id);
+            scenario.tell("wait 1s");
+        }
+        let offers = scenario.offers_of(Some(id));
+        assert!((before + 4..before + 9).contains(&offers), "{id} is offered {offers} times");
+    }
+}
+
+/// What waits for a full queue costs no look at its runs, whether they were parked or have actors, and is not
+/// forgotten.
+#[test]
+fn what_a_full_queue_sends_back_is_kept_until_there_is_room() {
+    const WORKFLOWS: usize = 3 * ACTORS_IDLE_MAX;
+    let mut scenario = Scenario::new(Limits::default());
+    for number in 0..WORKFLOWS {
+        scenario.tell(&format!("start order-{number}"));
+    }
+    let mut offered = scenario.send_back_offers(0);
+    for _ in 0..120 {
+        scenario.tell("wait 500ms");
+        offered = scenario.send_back_offers(offered);
+    }
+    assert!((WORKFLOWS + 100..WORKFLOWS + 250).contains(&offered), "{offered} offers in a minute");
+    // One that waits can be taken all the same, by a worker that was told of it before.
+    scenario.tell("take order-0");
+    scenario.tell("finish order-0 complete=done");
+    scenario.tell("wait 15s");
+    for number in 1..WORKFLOWS {
+        let id = format!("order-{number}");
+        assert!(scenario.offers_of(Some(&id)) > 1, "{id} is offered again");
+    }
+    assert!(scenario.end().contains("WorkflowExecutionCompleted"));
+}
+
+/// Tells the same of so many workflows.
+fn tell_each(scenario: &mut Scenario, count: usize, lines: &[&str]) {
+    for number in 0..count {
+        lines.iter().for_each(|line| scenario.tell(&line.replace("ID", &format!("order-{number}"))));
+    }
+}
+
+/// The only row of a run whose retry waits lies in the past.
+#[test]
+fn timers_fire_while_a_retry_is_held_back() {
+    const WORKFLOWS: usize = 100;
+    let mut scenario = Scenario::new(Limits::default());
+    let lines = [
+        "start ID",
+        "take ID",
+        "finish ID timer=nap,60s activity=a",
+        "take-activity ID a",
+        "fail-activity ID a",
+    ];
+    tell_each(&mut scenario, WORKFLOWS, &lines);
+    scenario.tell("wait 2s");
+    let mut offered = scenario.offers_of(None);
+    scenario.tell("new-leader");
+    scenario.tell("wait 29s");
+    for _ in 0..60 {
+        offered = scenario.send_back_offers(offered);
+        scenario.tell("wait 500ms");
+    }
+    assert_eq!(scenario.end().matches("TimerFired").count(), WORKFLOWS);
+}
+
+#[test]
+fn a_retry_that_falls_due_behind_many_timers_is_offered() {
+    let mut scenario = Scenario::new(Limits::default());
+    tell_each(&mut scenario, 100, &["start ID", "take ID", "finish ID timer=nap,990ms"]);
+    for line in [
+        "start x",
+        "take x",
+        "finish x activity=a activity=b",
+        "take-activity x b",
+        "fail-activity x b",
+        "hold",
+        "wait 1010ms",
+    ] {
+        scenario.tell(line);
+    }
+    // So many others are asked for that its actor goes while its turn has not come.
+    (0..2 * ACTORS_IDLE_MAX).for_each(|number| scenario.tell(&format!("signal nobody-{number} hello")));
+    let before = scenario.offers_of(Some("x"));
+    scenario.tell("commit");
+    scenario.tell("wait 500ms");
+    assert_eq!(scenario.offers_of(Some("x")), before + 1);
+}
+
+#[test]
+fn a_new_leader_serves_calls_before_it_has_offered_all_tasks() {
+    const WORKFLOWS: usize = 300;
+    let mut scenario = Scenario::new(Limits::default());
+    tell_each(&mut scenario, WORKFLOWS, &["start ID queue=ID"]);
+    let (mut shard, now) =
+        (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-0").expect("a task"));
+    shard.handle(now, Input::Lead { term: 2, seed: 7 }, &scenario.tables);
+    let mut turns = Vec::new();
+    while shard.wake_at().is_some_and(|at| at <= now) {
+        shard.end_turn(now, &scenario.tables);
+        turns.push(
+            std::iter::from_fn(|| shard.poll()).filter(|output| matches!(output, Output::Offer(_))).count(),
+        );
+    }
+    assert_eq!(turns, [64, 64, 64, 64, 44]);
+}
+
+#[test]
+fn a_change_of_leader_repeats_only_the_offers_to_its_queues() {
+    let mut scenario = Scenario::new(Limits::default());
+    tell_each(&mut scenario, 20, &["start ID queue=ID"]);
+    let (mut shard, now) =
+        (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-19").expect("a task"));
+    let mut offers_after = |input| {
+        shard.handle(now, input, &scenario.tables);
+        let mut offers = Vec::new();
+        while shard.wake_at().is_some_and(|at| at <= now) {
+            shard.end_turn(now, &scenario.tables);
+            while let Some(Output::Offer(offer)) = shard.poll() {
+                offers.push(offer);
+            }
+        }
+        offers
+    };
+    let all = offers_after(Input::Lead { term: 2, seed: 7 });
+    assert_eq!(all.len(), 20);
+    let slot_of = |offer: &Offer| crate::base::key::slot(&offer.run.workflow.namespace_id, &offer.queue);
+    let again = offers_after(Input::QueuesMoved { slots: std::sync::Arc::new([slot_of(&all[3])].into()) });
+    assert_eq!(again.iter().map(|offer| &offer.queue).collect::<Vec<_>>(), [&all[3].queue]);
+}
+
+/// A state holds payloads. It is read only to activate its workflow.
+#[test]
+fn a_new_leader_offers_pending_tasks_without_reading_a_state() {
+    const WORKFLOWS: usize = 100;
+    let mut scenario = Scenario::new(Limits::default());
+    tell_each(&mut scenario, WORKFLOWS, &["start ID"]);
+    tell_each(&mut scenario, 5, &["take ID", "finish ID activity=a activity=b"]);
+    let (mut shard, mut now) =
+        (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-9").expect("a task"));
+    now = now + Duration::from_secs(1);
+    shard.handle(now, Input::Lead { term: 2, seed: 7 }, &scenario.tables);
+    let mut offered = std::collections::BTreeSet::new();
+    for _ in 0..5 {
+        while shard.wake_at().is_some_and(|at| at <= now) {
+            shard.end_turn(now, &scenario.tables);
+            assert_eq!(shard.actors(), 0);
+            while let Some(Output::Offer(offer)) = shard.poll() {
+                offered.insert((offer.run, offer.task));
+            }
+        }
+        now = now + Duration::from_secs(1);
+    }
+    assert_eq!(offered.len(), WORKFLOWS + 5);
+}
+
+/// Else a queue without workers would fill the memory with workflows that have long been gone.
+#[test]
+fn who_owes_nothing_any_more_is_not_held_back() {
+    const WORKFLOWS: usize = 300;
+    let mut scenario = Scenario::new(Limits::default());
+    for number in 0..WORKFLOWS {
+        scenario.tell(&format!("start order-{number}"));
+    }
+    let mut offered = scenario.send_back_offers(0);
+    assert_eq!(scenario.held_back(), WORKFLOWS);
+    for number in 0..WORKFLOWS {
+        scenario.tell(&format!("terminate order-{number}"));
+    }
+    scenario.tell("wait 15s");
+    for number in 0..WORKFLOWS {
+        scenario.tell(&format!("start later-{number}"));
+    }
+    offered = scenario.send_back_offers(offered);
+    scenario.tell("wait 100ms");
+    assert!(scenario.held_back() <= WORKFLOWS, "{} tasks are held back", scenario.held_back());
+    assert!(offered >= 2 * WORKFLOWS);
+}
+
+#[test]
+fn an_actor_that_is_idle_for_long_is_dropped() {
+    let mut scenario = Scenario::new(Limits::default());
+    scenario.tell("start order-1");
+    scenario.tell("take order-1");
+    scenario.tell("finish order-1 timer=nap,1h");
+    assert_eq!(scenario.actors(), 1);
+    scenario.tell("wait 9s");
+    assert_eq!(scenario.actors(), 1, "it may be asked for again soon");
+    scenario.tell("wait 2s");
+    assert_eq!(scenario.actors(), 0, "its row wakes it");
+    scenario.tell("wait 1h");
+    assert_eq!(scenario.actors(), 1);
+    assert!(scenario.end().contains("TimerFired"));
+}
+
+#[test]
+fn a_new_leader_brings_the_updates_of_more_workflows_than_it_keeps() {
+    const WORKFLOWS: usize = 2 * ACTORS_IDLE_MAX;
+    let mut scenario = Scenario::new(Limits::default());
+    let ids: Vec<String> = (0..WORKFLOWS).map(|number| format!("order-{number}")).collect();
+    for id in &ids {
+        for line in ["start ID", "take ID", "finish ID", "send-update ID change"] {
+            scenario.tell(&line.replace("ID", id));
+        }
+    }
+    scenario.tell("wait 200ms");
+    let before: Vec<usize> = ids.iter().map(|id| scenario.offers_of(Some(id))).collect();
+    scenario.tell("new-leader");
+    scenario.tell("wait 1s");
+    let forgotten =
+        ids.iter().zip(before).filter(|(id, before)| scenario.offers_of(Some(id)) == *before).count();
+    assert_eq!(forgotten, 0, "tasks that were to bring an update to a worker are not offered");
+}
+
+/// A call waits behind a few of those that fall due in the same second, and not behind all of them.
+#[test]
+fn what_falls_due_together_is_woken_little_by_little() {
+    const WORKFLOWS: usize = 200;
+    let (mut shard, mut tables) = (Shard::new((0..SLOTS).collect()), MemoryTables::default());
+    let woken = |shard: &mut Shard, tables: &MemoryTables, now| {
+        shard.end_turn(now, tables);
+        let mut proposed = Vec::new();
+        while let Some(output) = shard.poll() {
+            if let Output::Propose { proposal, entry, .. } = output {
+                proposed.push((proposal, entry));
+            }
+        }
+        proposed
+    };
+    let commit = |shard: &mut Shard, tables: &mut MemoryTables, now, proposed: Vec<(u64, Entry)>| {
+        for (proposal, entry) in proposed {
+            tables.apply(&entry).expect("a committed entry applies");
+            shard.handle(now, Input::Committed { proposal }, tables);
+        }
+    };
+    let parts =
+        |proposed: &[(u64, Entry)]| proposed.iter().map(|(_, entry)| entry.parts.len()).sum::<usize>();
+
+    let (start, due) = (Time(1), Time(1) + Duration::from_secs(3600));
+    shard.handle(start, Input::Lead { term: 1, seed: 7 }, &tables);
+    for call in 0..WORKFLOWS as u64 {
+        let id = format!("order-{call}");
+        let request = StartWorkflowExecutionRequest {
+            workflow_id: id.clone(),
+            workflow_type: Some(WorkflowType { name: "order".into() }),
+            task_queue: Some(TaskQueue { name: "orders".into(), ..TaskQueue::default() }),
+            workflow_start_delay: Some(prost_types::Duration { seconds: 3600, nanos: 0 }),
+            ..Default::default()
+        };
+        let key = WorkflowKey::new("n", &id);
+        shard.handle(start, Input::request(call, (key, Request::Start(Box::new(request)))), &tables);
+    }
+    let proposed = woken(&mut shard, &tables, start);
+    assert_eq!(parts(&proposed), WORKFLOWS);
+    commit(&mut shard, &mut tables, start, proposed);
+
+    let first = woken(&mut shard, &tables, due);
+    assert_eq!(parts(&first), WOKEN_MAX);
+    assert_eq!(parts(&woken(&mut shard, &tables, due)), 0, "the others wait for the log");
+    assert!(shard.wake_at() > Some(due), "and nobody looks at them until then");
+    let later = due + WOKEN_TIMEOUT;
+    let second = woken(&mut shard, &tables, later);
+    assert_eq!(parts(&second), WOKEN_MAX, "a slow log does not hold them up for ever");
+    commit(&mut shard, &mut tables, later, first);
+    commit(&mut shard, &mut tables, later, second);
+    let (mut all, mut turns) = (2 * WOKEN_MAX, 0);
+    while all < WORKFLOWS {
+        let proposed = woken(&mut shard, &tables, later);
+        all += parts(&proposed);
+        commit(&mut shard, &mut tables, later, proposed);
+        turns += 1;
+    }
+    assert_eq!((all, turns), (WORKFLOWS, (WORKFLOWS - 2 * WOKEN_MAX).div_ceil(WOKEN_MAX)));
+}
+
+/// Rows are what a disk is given to write, so each of them is counted.
+#[test]
+fn what_a_workflow_writes() {
+    let (mut scenario, mut before, mut table) =
+        (Scenario::new(Limits::default()), Written::default(), String::new());
+    for step in [
+        "start order-1",
+        "signal order-1 name=paid",
+        "take order-1",
+        "finish order-1 activity=charge",
+        "take-activity order-1",
+        "complete-activity order-1 charge ok",
+        "take order-1",
+        "finish order-1 complete=done",
+        "delete order-1",
+    ] {
+        scenario.tell(step);
+        let now = scenario.written();
+        let (rows, bytes) = (now.rows - before.rows, now.bytes - before.bytes);
+        let removed = now.removed - before.removed;
+        table += &format!("{step:32} {rows:2} rows, {bytes:4} bytes, {removed:2} removed\n");
+        before = now;
+    }
+    expect![[r#"
+        start order-1                     7 rows, 1425 bytes,  0 removed
+        signal order-1 name=paid          2 rows,  697 bytes,  0 removed
+        take order-1                      0 rows,    0 bytes,  0 removed
+        finish order-1 activity=charge    4 rows, 1530 bytes,  0 removed
+        take-activity order-1             0 rows,    0 bytes,  0 removed
+        complete-activity order-1 charge ok  3 rows, 1011 bytes,  0 removed
+        take order-1                      0 rows,    0 bytes,  0 removed
+        finish order-1 complete=done      6 rows, 1436 bytes,  4 removed
+        delete order-1                    0 rows,    0 bytes, 11 removed
+    "#]]
+    .assert_eq(&table);
+}

@@ -1,0 +1,304 @@
+//! Who gets a slot, and when.
+
+use std::{sync::Arc, time::Duration};
+
+use crate::{
+    base::{limits::Limits, rows::Kind},
+    semaphore::{Ticket, Verb},
+    testing::Scenario,
+    workflow::{
+        message::{self, Outcome},
+        reply::Reply,
+        request::Request,
+    },
+};
+
+fn tell(scenario: &mut Scenario, lines: &str) {
+    lines.split(';').for_each(|line| scenario.tell(line));
+}
+
+/// The workflows whose tasks are handed out.
+fn running(scenario: &Scenario) -> String {
+    let runs = scenario.tables.executions().into_iter().filter(|run| run.hands_out());
+    let mut ids: Vec<_> = runs.map(|run| run.workflow_id().to_owned()).collect();
+    ids.sort();
+    ids.join(" ")
+}
+
+/// The workflows whose activities a worker holds.
+fn working(scenario: &Scenario) -> String {
+    let runs = scenario.tables.executions().into_iter().filter(|run| run.is_running());
+    let runs = runs.filter(|run| run.activities.values().any(|activity| activity.started.is_some()));
+    let mut ids: Vec<_> = runs.map(|run| run.workflow_id().to_owned()).collect();
+    ids.sort();
+    ids.join(" ")
+}
+
+fn has_rows(scenario: &Scenario) -> bool {
+    scenario
+        .tables
+        .rows()
+        .keys()
+        .any(|row| [Kind::Semaphore as u8, Kind::SemaphoreWake as u8].contains(&row[2]))
+}
+
+/// A queue with a limit of one, and an activity of each of these workflows.
+fn with_activities(ids: &str) -> Scenario {
+    let mut scenario =
+        Scenario::new(Limits { queue_concurrency: Arc::new([("q".into(), 1)].into()), ..Limits::default() });
+    for id in ids.split(' ') {
+        // The first poller makes the attempt ask for a slot, the second gets it if it has one.
+        tell(
+            &mut scenario,
+            &format!("start {id}; take {id}; finish {id} activity=x,stc:60s; take-activity {id}"),
+        );
+        tell(&mut scenario, &format!("take-activity {id}; wait 1s"));
+    }
+    scenario
+}
+
+/// A queue with a limit of one. The attempt of `a`, which is pinned to version 1, has the slot and no worker.
+fn with_pinned_holder() -> Scenario {
+    let mut scenario =
+        Scenario::new(Limits { queue_concurrency: Arc::new([("q".into(), 1)].into()), ..Limits::default() });
+    tell(&mut scenario, "start a; take a on=1; finish a pinned=1 activity=x,stc:60s");
+    tell(&mut scenario, "take-activity a on=1; wait 1s");
+    scenario
+}
+
+/// A workflow without a version, whose attempt asks for a slot.
+fn join_line(scenario: &mut Scenario, id: &str) {
+    tell(scenario, &format!("start {id}; take {id}; finish {id} activity=x,stc:60s; take-activity {id}"));
+}
+
+fn ticket_of(scenario: &Scenario, id: &str) -> Option<Ticket> {
+    let run = scenario.tables.executions().into_iter().find(|run| run.workflow_id() == id)?;
+    run.claims().next().map(|claim| claim.ticket.clone())
+}
+
+#[test]
+fn workflows_of_a_key_run_one_at_a_time_and_the_oldest_first() {
+    let mut scenario = Scenario::new(Limits::default());
+    tell(
+        &mut scenario,
+        "start c key=k eager; wait 1s; start b key=k eager; wait 1s; start a key=k; start other key=l",
+    );
+    assert_eq!((&*running(&scenario), scenario.offers_of(Some("b"))), ("c other", 0));
+    tell(&mut scenario, "new-leader; query a; take c; finish c complete");
+    assert_eq!((&*running(&scenario), scenario.offers_of(Some("b"))), ("b other", 1));
+    tell(&mut scenario, "delete b");
+    assert_eq!(running(&scenario), "a other");
+    tell(&mut scenario, "terminate a; terminate other");
+    assert!(!has_rows(&scenario));
+    assert!(scenario.end().contains("waits for a slot of the concurrency limit"));
+}
+
+#[test]
+fn a_limit_without_a_key_counts_the_workflows_of_a_type() {
+    let mut scenario = Scenario::new(Limits::default());
+    tell(
+        &mut scenario,
+        "start a limit=2; start b limit=[2]; start c limit=2; start d limit=2 type=Other; start e",
+    );
+    assert_eq!(running(&scenario), "a b d e");
+}
+
+#[test]
+fn a_key_of_any_length_fits_into_rows() {
+    let (mut scenario, key) = (Scenario::new(Limits::default()), "k".repeat(70_000));
+    tell(&mut scenario, &format!("start a key={key}; wait 1s; start b key={key}; new-leader"));
+    assert_eq!(running(&scenario), "a");
+    let rows = scenario.tables.rows();
+    assert!(rows.keys().filter(|row| row[2] == Kind::Semaphore as u8).all(|row| row.len() < 1 << 16));
+}
+
+#[test]
+fn a_delayed_run_takes_no_slot_before_its_time() {
+    let mut scenario = Scenario::new(Limits::default());
+    tell(&mut scenario, "start a key=k delay=10s; start b key=k; wait 20s");
+    assert_eq!(running(&scenario), "b");
+    tell(&mut scenario, "terminate b");
+    assert_eq!(running(&scenario), "a");
+}
+
+#[test]
+fn a_run_that_continues_as_new_keeps_its_slot_while_it_keeps_its_key() {
+    let mut scenario = Scenario::new(Limits::default());
+    tell(
+        &mut scenario,
+        "start a key=k; wait 2s; start b key=k; wait 2s; take a; finish a again=key:k; wait 30s",
+    );
+    assert_eq!(running(&scenario), "a");
+    tell(&mut scenario, "take a; finish a again");
+    assert_eq!(running(&scenario), "a b");
+}
+
+#[test]
+fn a_run_that_a_reset_makes_needs_a_slot() {
+    let mut scenario = Scenario::new(Limits::default());
+    tell(&mut scenario, "start a key=k; take a; finish a complete; start b key=k; reset a 4");
+    assert_eq!(running(&scenario), "b");
+    tell(&mut scenario, "terminate b");
+    assert_eq!(running(&scenario), "a");
+}
+
+#[test]
+fn lost_messages_only_delay_a_slot() {
+    let mut scenario = Scenario::new(Limits::default());
+    tell(
+        &mut scenario,
+        "start a key=k; start b key=k; wait 1s; deaf; delete a; start c key=k; wait 1s; new-leader",
+    );
+    assert_eq!(running(&scenario), "");
+    tell(&mut scenario, "hearing; wait 10s");
+    assert_eq!(running(&scenario), "b");
+    tell(&mut scenario, "terminate b");
+    assert_eq!(running(&scenario), "c");
+}
+
+#[test]
+fn a_line_that_is_longer_than_its_pages_keeps_its_order_and_sleeps() {
+    let mut scenario = Scenario::new(Limits::default());
+    let ids: Vec<String> =
+        (0..2 * super::PAGE_TICKETS + 20).rev().map(|number| format!("w{number}")).collect();
+    ids.iter().for_each(|id| tell(&mut scenario, &format!("start {id} key=k; wait 1ms")));
+    tell(&mut scenario, "terminate w3; wait 30s");
+    assert!(scenario.actors() <= 1, "only the holder is asked");
+    for id in ids.iter().filter(|id| *id != "w3") {
+        assert_eq!(scenario.offers_of(Some(id)).min(1), 1, "{id} is next");
+        assert_eq!(scenario.offers_of(Some("w0")), usize::from(id == "w0"));
+        tell(&mut scenario, &format!("terminate {id}"));
+    }
+    assert!(!has_rows(&scenario));
+}
+
+#[test]
+fn keys_with_a_line_leave_memory_and_still_hand_their_slots_on() {
+    let mut scenario = Scenario::new(Limits::default());
+    let keys = 10..50;
+    let each = |scenario: &mut Scenario, lines: &str| {
+        keys.clone().for_each(|key| tell(scenario, &lines.replace('#', &key.to_string())));
+    };
+    let all = |name: &str| keys.clone().map(|key| format!("{name}{key}")).collect::<Vec<_>>().join(" ");
+    for name in ["a", "b", "c", "d"] {
+        each(&mut scenario, &format!("start {name}# key=k#; wait 1ms"));
+    }
+    assert!(scenario.semaphores() <= super::SEMAPHORES_IDLE_MAX);
+    each(&mut scenario, "terminate a#");
+    assert_eq!(running(&scenario), all("b"));
+    // Their releases are lost, under the same leader and under a new one.
+    for (before, ended, next) in [("wait 30s", "b", "c"), ("new-leader; wait 1s", "c", "d")] {
+        tell(&mut scenario, &format!("{before}; deaf"));
+        assert!(scenario.semaphores() <= super::SEMAPHORES_IDLE_MAX);
+        each(&mut scenario, &format!("delete {ended}#"));
+        tell(&mut scenario, "hearing; wait 30s");
+        assert_eq!(running(&scenario), all(next));
+    }
+    each(&mut scenario, "terminate d#");
+    assert!(!has_rows(&scenario));
+}
+
+#[test]
+fn an_attempt_holds_a_slot_of_its_queue_until_it_ends_in_whatever_way() {
+    let mut scenario = with_activities("a b c d");
+    let all = "take-activity d; take-activity c; take-activity b; take-activity a";
+    tell(&mut scenario, &format!("new-leader; {all}"));
+    assert_eq!(working(&scenario), "a");
+    for (end, next) in
+        [("fail-activity a x", "b"), ("terminate b", "c"), ("wait 60s", "d"), ("complete-activity d x", "a")]
+    {
+        tell(&mut scenario, &format!("{end}; wait 2s; {all}; {all}"));
+        assert_eq!(working(&scenario), next, "{end}");
+    }
+}
+
+#[test]
+fn a_paused_workflow_keeps_no_slot_of_a_queue_from_others() {
+    let mut scenario = with_activities("a b c");
+    tell(&mut scenario, "pause-workflow b; complete-activity a x; take-activity c");
+    assert_eq!(working(&scenario), "c");
+    tell(&mut scenario, "unpause-workflow b; take-activity b; complete-activity c x; take-activity b");
+    assert_eq!(working(&scenario), "b");
+}
+
+#[test]
+fn an_attempt_whose_version_does_not_come_gives_its_slot_up_and_keeps_its_place() {
+    let mut scenario = with_pinned_holder();
+    join_line(&mut scenario, "b");
+    tell(&mut scenario, "wait 8s; take-activity b");
+    assert_eq!(working(&scenario), "");
+    tell(&mut scenario, "wait 12s; take-activity b");
+    assert_eq!((&*working(&scenario), ticket_of(&scenario, "a")), ("b", None));
+    join_line(&mut scenario, "c");
+    tell(&mut scenario, "wait 1s; take-activity a on=1; take-activity a on=1");
+    assert_eq!(working(&scenario), "b");
+    // It is before `c`, and has twice the time now.
+    tell(&mut scenario, "complete-activity b x; wait 19s; take-activity c; take-activity a on=1");
+    assert_eq!(working(&scenario), "a");
+}
+
+#[test]
+fn late_words_of_a_ticket_that_was_given_up_do_not_touch_the_next() {
+    let mut scenario = with_pinned_holder();
+    let first = ticket_of(&scenario, "a").unwrap();
+    join_line(&mut scenario, "b");
+    tell(&mut scenario, "deaf; wait 30s; new-leader; hearing; wait 30s; take-activity b");
+    assert_eq!(working(&scenario), "b");
+    tell(&mut scenario, "take-activity a on=1; wait 1s");
+    for verb in [Verb::Queued, Verb::Grant, Verb::Recall(Duration::MAX)] {
+        let reply =
+            scenario.request("a", Request::Message(Box::new(message::of_ticket(verb, first.clone()))));
+        assert!(matches!(reply, Ok(Reply::Message(Outcome::Unknown))), "{verb:?}");
+    }
+    tell(&mut scenario, "take-activity a on=1");
+    assert_eq!(working(&scenario), "b");
+    assert_eq!(ticket_of(&scenario, "a"), Some(Ticket { number: first.number + 1, ..first }));
+}
+
+#[test]
+fn a_pinned_attempt_keeps_its_slot_while_nobody_waits_and_once_it_has_started() {
+    let mut scenario = with_pinned_holder();
+    tell(&mut scenario, "wait 60s; take-activity a on=1");
+    assert_eq!(working(&scenario), "a");
+    join_line(&mut scenario, "b");
+    tell(&mut scenario, "wait 30s; new-leader; wait 20s; take-activity b");
+    assert_eq!(working(&scenario), "a");
+}
+
+#[test]
+fn an_attempt_without_a_version_keeps_its_slot_until_a_worker_comes() {
+    let mut scenario = with_activities("a b c");
+    tell(&mut scenario, "complete-activity a x; wait 60s; take-activity c; take-activity b");
+    assert_eq!(working(&scenario), "b");
+}
+
+#[test]
+fn a_limit_that_is_raised_reaches_those_that_wait() {
+    let mut scenario = with_activities("a b c");
+    Arc::make_mut(&mut scenario.tables.limits).queue_concurrency = Arc::new([("q".into(), 2)].into());
+    tell(&mut scenario, "wait 10s; take-activity c; take-activity b");
+    assert_eq!(working(&scenario), "a b");
+}
+
+#[test]
+fn a_leader_that_does_not_know_the_limit_yet_frees_no_slot() {
+    let mut scenario = with_activities("a b c");
+    Arc::make_mut(&mut scenario.tables.limits).queue_concurrency = Arc::default();
+    tell(&mut scenario, "new-leader; wait 10s; take-activity c; take-activity b");
+    assert_eq!(working(&scenario), "a");
+}
+
+#[test]
+fn a_node_that_starts_gives_no_slot_under_a_limit_that_was_lowered_since() {
+    let mut scenario = with_activities("a b c");
+    let limits = Arc::make_mut(&mut scenario.tables.limits);
+    limits.queue_concurrency = Arc::new([("q".into(), 3)].into());
+    limits.knows_queue_concurrency = false;
+    tell(&mut scenario, "new-leader; complete-activity a x; start w key=k; wait 5s");
+    assert_eq!(running(&scenario), "a b c w");
+    let limits = Arc::make_mut(&mut scenario.tables.limits);
+    limits.queue_concurrency = Arc::new([("q".into(), 1)].into());
+    limits.knows_queue_concurrency = true;
+    tell(&mut scenario, "wait 1s; take-activity c; take-activity b");
+    assert_eq!(working(&scenario), "b");
+}

@@ -1,0 +1,177 @@
+//! How they lie in the tables: the latest run by id, the state by run, a wake-up by time, a row for lists.
+//!
+//! There is no row for tasks that are owed: the wake-up of an attempt that waits for a worker lies at the
+//! moment from which it may be handed out, so a new leader finds it among what is due.
+
+use std::sync::Arc;
+
+use super::{
+    key::{Kind as StandaloneKind, StandaloneKey, StandaloneRun},
+    list,
+    record::{StandaloneChange, evolve_change},
+    state::Standalone,
+};
+use crate::base::{
+    entity::EntityKey,
+    key::{WorkflowKey, block},
+    rows::{self, ApplyError, Kind, Rows},
+    time::Time,
+};
+
+/// Applies one committed change, as those of workflows are applied.
+pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Standalone>, ApplyError> {
+    let before = rows.state::<Standalone>(&state_key(&change.run))?;
+    let found = before.as_ref().map_or(0, |state| state.version);
+    rows::check_version(&change.run, change.version, found)?;
+    let after = match &change.prepared {
+        Some(prepared) => prepared.clone(),
+        None => {
+            let fresh = || Standalone::fresh(change.run.clone());
+            let mut state = before.as_deref().cloned().unwrap_or_else(fresh);
+            evolve_change(&mut state, change);
+            Arc::new(state)
+        }
+    };
+    let current = current_key(&change.run.key());
+    if before.is_none() {
+        rows.upsert(current.clone(), change.run.run.run_id.as_bytes().to_vec());
+    }
+    let before = before.as_deref();
+    rows::replace(rows, before.and_then(wake_row), wake_row(&after));
+    if !before.is_some_and(|before| list::is_same(before, &after)) {
+        rows::replace(rows, before.and_then(list_row), list_row(&after));
+    }
+    let key = state_key(&change.run);
+    if after.deleted {
+        if rows.get(&current).as_deref() == Some(change.run.run.run_id.as_bytes()) {
+            rows.delete(current);
+        }
+        rows.delete(key);
+    } else if before.is_none() {
+        rows.put_new_state(key, after.clone());
+    } else {
+        rows.put_state(key, after.clone());
+    }
+    Ok(after)
+}
+
+/// The key under which a run is found when it is due.
+pub fn wake_row(state: &Standalone) -> Option<rows::Row> {
+    Some((wake_key(state.wake_row()?, &state.run), Vec::new()))
+}
+
+/// Key and value of the row in lists.
+pub fn list_row(state: &Standalone) -> Option<rows::Row> {
+    let row = (!state.deleted).then(|| list::row(state))?;
+    let mut key = list_start(state.run.slot(), state.run.kind, &state.run.run.workflow.namespace_id);
+    key.extend(row.sort_key());
+    Some((key, row.encode()))
+}
+
+pub fn current_key(key: &StandaloneKey) -> Vec<u8> {
+    let mut bytes = kind_start(key.slot(), Kind::StandaloneCurrent, key.kind);
+    push(&mut bytes, &key.named);
+    bytes
+}
+
+pub fn state_key(run: &StandaloneRun) -> Vec<u8> {
+    let mut bytes = kind_start(run.slot(), Kind::Standalone, run.kind);
+    push_run(&mut bytes, run);
+    bytes
+}
+
+pub fn wake_key(at: Time, run: &StandaloneRun) -> Vec<u8> {
+    let mut bytes = rows::time_key(run.slot(), Kind::StandaloneWake, at);
+    bytes.push(run.kind.letter());
+    push_run(&mut bytes, run);
+    bytes
+}
+
+/// When and whom a wake row wakes.
+pub fn parse_wake(key: &[u8]) -> Option<(Time, StandaloneRun)> {
+    let (time, rest) = rows::split_time(key)?;
+    let (letter, rest) = rest.split_first()?;
+    let kind = StandaloneKind::of_letter(*letter)?;
+    let (namespace_id, rest) = rows::take_text(rest)?;
+    let (id, rest) = rows::take_text(rest)?;
+    let (run_id, _) = rows::take_text(rest)?;
+    Some((time, StandaloneKey::new(kind, namespace_id, id).run(run_id)))
+}
+
+/// Rows of a namespace in list order, those of the slot's block, lie behind this.
+pub fn list_start(slot: u16, kind: StandaloneKind, namespace_id: &str) -> Vec<u8> {
+    let mut bytes = kind_start(block(slot), Kind::StandaloneList, kind);
+    rows::push_text(&mut bytes, namespace_id);
+    bytes
+}
+
+/// The states of a namespace in a slot lie behind these.
+pub fn namespace_starts(slot: u16, namespace_id: &str) -> [Vec<u8>; 2] {
+    [StandaloneKind::Activity, StandaloneKind::Operation].map(|kind| {
+        let mut bytes = kind_start(slot, Kind::Standalone, kind);
+        rows::push_text(&mut bytes, namespace_id);
+        bytes
+    })
+}
+
+fn kind_start(slot: u16, row: Kind, kind: StandaloneKind) -> Vec<u8> {
+    let mut bytes = rows::kind_start(slot, row);
+    bytes.push(kind.letter());
+    bytes
+}
+
+fn push_run(bytes: &mut Vec<u8>, run: &StandaloneRun) {
+    push(bytes, &run.run.workflow);
+    rows::push_text(bytes, &run.run.run_id);
+}
+
+fn push(bytes: &mut Vec<u8>, named: &WorkflowKey) {
+    rows::push_text(bytes, &named.namespace_id);
+    rows::push_text(bytes, &named.workflow_id);
+}
+
+impl EntityKey for StandaloneKey {
+    type Change = Vec<StandaloneChange>;
+
+    fn of_change(changes: &Self::Change) -> Self {
+        changes[0].run.key()
+    }
+
+    fn named(&self) -> (&'static str, &str, &str) {
+        (self.kind.noun(), self.namespace_id(), self.id())
+    }
+
+    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+        [StandaloneKind::Activity, StandaloneKind::Operation]
+            .map(|kind| Self::new(kind, namespace_id, id))
+            .into()
+    }
+
+    fn apply(rows: &mut impl Rows, changes: &Self::Change) -> Result<(), ApplyError> {
+        changes.iter().try_for_each(|change| apply(rows, change).map(drop))
+    }
+
+    fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+        states(rows, self)
+            .iter()
+            .filter_map(|(_, state)| wake_row(state.as_ref()?))
+            .map(|(key, _)| key)
+            .collect()
+    }
+
+    fn remove(&self, rows: &mut impl Rows) {
+        for (row, state) in states(rows, self) {
+            let listed = state.as_ref().and_then(list_row).map(|(key, _)| key);
+            listed.into_iter().chain([row]).for_each(|key| rows.delete(key));
+        }
+        rows.delete(current_key(self));
+    }
+}
+
+/// The runs of an id by the keys of their rows, each with its state if that is readable.
+fn states(rows: &impl Rows, key: &StandaloneKey) -> Vec<(Vec<u8>, Option<Standalone>)> {
+    let mut from = kind_start(key.slot(), Kind::Standalone, key.kind);
+    push(&mut from, &key.named);
+    let found = rows.scan(from.clone(), rows::end_of(&from));
+    found.into_iter().map(|(key, bytes)| (key, Standalone::decode(&bytes).ok())).collect()
+}

@@ -1,0 +1,300 @@
+//! The fold. It never fails and never rejects: what was committed has happened.
+//!
+//! Nothing here may depend on limits, clocks or taste, since a replica of a later release folds the same
+//! entries and must reach the same bytes. What a record means is said in the file of its entity.
+
+mod activity;
+mod attributes;
+mod build;
+mod callback;
+mod child;
+mod close;
+mod external;
+mod nexus;
+mod pause;
+mod request;
+mod reset;
+mod start;
+mod time_skipping;
+mod timer;
+mod update;
+mod workflow_task;
+
+use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub use self::attributes::is_null;
+use crate::{
+    base::{
+        event::{event_type, finished_activity, finished_child, finished_operation, is_close},
+        time::Time,
+    },
+    semaphore::Holder,
+    workflow::{
+        execution::{Activity, Execution, begins_ahead},
+        nexus::callback::End,
+        record::{Change, Event, InternalRecord, Record},
+    },
+};
+
+/// Folds all records of one change and counts the version.
+pub fn evolve_change(execution: &mut Execution, change: &Change) {
+    if execution.key.is_none() {
+        *execution = Execution::fresh(change.run.clone());
+    }
+    for record in &change.records {
+        evolve(execution, record);
+    }
+    execution.version += 1;
+    execution.state_transitions += 1;
+}
+
+pub fn evolve(execution: &mut Execution, record: &Record) {
+    match record {
+        Record::Event(event) => {
+            take_effect(execution, &event.event);
+            request::note(execution, &event.event);
+            append(execution, event);
+        }
+        Record::Flushed(event) => {
+            // A flush writes the whole buffer, so its first event empties it.
+            execution.tasks.buffered.clear();
+            child::flushed(execution, &event.event);
+            request::note(execution, &event.event);
+            append(execution, event);
+        }
+        Record::Internal(record) => keep(execution, record),
+    }
+}
+
+/// The event takes the next place in the history.
+fn append(execution: &mut Execution, event: &Event) {
+    debug_assert_eq!(event.event.event_id, execution.next_event_id, "event ids are dense");
+    execution.next_event_id = event.event.event_id + 1;
+    let at = event.event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
+    execution.latest = execution.latest.max(at);
+    execution.history_bytes += event.bytes.len() as i64;
+    execution.history_hash = xxh3_64_with_seed(&event.bytes, execution.history_hash);
+}
+
+/// What an event means for the state, at the moment it happens.
+fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
+    use Attributes as A;
+    let Some(attributes) = &event.attributes else { return };
+    let at = event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
+    let id = event.event_id;
+    match attributes {
+        A::WorkflowExecutionStartedEventAttributes(a) => {
+            time_skipping::started(execution, a, at);
+            let at = if begins_ahead(a) { at } else { execution.own_time(at) };
+            start::started(execution, a, at);
+        }
+        A::WorkflowTaskScheduledEventAttributes(a) => workflow_task::scheduled(execution, a, id, at),
+        A::WorkflowTaskCompletedEventAttributes(a) => workflow_task::completed(execution, a, id, at),
+        A::WorkflowTaskFailedEventAttributes(_) | A::WorkflowTaskTimedOutEventAttributes(_) => {
+            execution.tasks.owed = None;
+        }
+        A::ActivityTaskScheduledEventAttributes(a) => activity::scheduled(execution, a, id, at),
+        A::ActivityTaskCancelRequestedEventAttributes(a) => activity::cancel_requested(execution, a, id),
+        A::TimerStartedEventAttributes(a) => timer::started(execution, a, id, at),
+        A::TimerFiredEventAttributes(a) => {
+            execution.timers.remove(&a.timer_id);
+        }
+        A::TimerCanceledEventAttributes(a) => {
+            execution.timers.remove(&a.timer_id);
+        }
+        A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => child::initiated(execution, a, event),
+        A::ChildWorkflowExecutionStartedEventAttributes(a) => child::started(execution, a, id),
+        A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+            external::signal_initiated(execution, a, id, at);
+        }
+        A::ExternalWorkflowExecutionSignaledEventAttributes(a) => {
+            execution.externals.signals.remove(&a.initiated_event_id);
+        }
+        A::SignalExternalWorkflowExecutionFailedEventAttributes(a) => {
+            execution.externals.signals.remove(&a.initiated_event_id);
+        }
+        A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+            external::cancel_initiated(execution, a, id, at);
+        }
+        A::ExternalWorkflowExecutionCancelRequestedEventAttributes(a) => {
+            execution.externals.cancels.remove(&a.initiated_event_id);
+        }
+        A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(a) => {
+            execution.externals.cancels.remove(&a.initiated_event_id);
+        }
+        A::WorkflowExecutionSignaledEventAttributes(_) => execution.requests.signal_count += 1,
+        A::WorkflowExecutionCancelRequestedEventAttributes(_) => execution.requests.cancel_requested = true,
+        A::WorkflowExecutionPausedEventAttributes(a) => pause::paused(execution, a, at),
+        A::WorkflowExecutionUnpausedEventAttributes(_) => pause::unpaused(execution),
+        A::UpsertWorkflowSearchAttributesEventAttributes(a) => attributes::upserted(execution, a),
+        A::WorkflowPropertiesModifiedEventAttributes(a) => attributes::modified(execution, a),
+        A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
+            start::options_updated(execution, a, at);
+            time_skipping::options_updated(execution, a, at);
+            update::options_updated(execution, a, at);
+        }
+        A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
+            time_skipping::transitioned(execution, a, at)
+        }
+        A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => update::admitted(execution, a, at),
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => update::accepted(execution, a, id, at),
+        A::WorkflowExecutionUpdateCompletedEventAttributes(a) => update::completed(execution, a, id, at),
+        A::NexusOperationScheduledEventAttributes(a) => nexus::scheduled(execution, a, id, at),
+        A::NexusOperationStartedEventAttributes(a) => nexus::started(execution, a, at),
+        A::NexusOperationCancelRequestedEventAttributes(a) => nexus::cancel_requested(execution, a, id, at),
+        A::NexusOperationCancelRequestCompletedEventAttributes(a) => nexus::cancel_heard(execution, a, at),
+        A::NexusOperationCancelRequestFailedEventAttributes(a) => nexus::cancel_rejected(execution, a, at),
+        _ => {}
+    }
+    take_leave(execution, event, at);
+}
+
+/// What has ended is not pending any more.
+fn take_leave(execution: &mut Execution, event: &HistoryEvent, at: Time) {
+    if let Some(scheduled_event_id) = finished_activity(event) {
+        activity::finished(execution, scheduled_event_id);
+    }
+    if let Some(scheduled_event_id) = finished_operation(event) {
+        nexus::finished(execution, scheduled_event_id, event);
+    }
+    if let Some(initiated_event_id) = finished_child(event) {
+        execution.children.remove(&initiated_event_id);
+    }
+    if is_close(event_type(event)) {
+        close::closed(execution, event, at);
+    }
+}
+
+/// What a record means for the state.
+fn keep(execution: &mut Execution, record: &InternalRecord) {
+    use InternalRecord as R;
+    match record {
+        R::Created { request_id, user_metadata } => {
+            start::created(execution, request_id, user_metadata.as_ref())
+        }
+        R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
+        R::CronRun(run) => execution.origin.cron_run = Some(run.clone()),
+        R::RetainUntil(time) => execution.retain_until = Some(*time),
+        R::SetBack(now) => execution.set_back(*now),
+        #[cfg(feature = "next-release")]
+        R::SignalBytes(bytes) => execution.signal_bytes += bytes,
+        R::Superseded => {}
+        R::Deleted => execution.deleted = true,
+        R::RoutedBy(revision) => execution.versioning.revision = *revision,
+
+        R::Buffered(event) => {
+            take_effect(execution, event);
+            request::note(execution, event);
+            execution.tasks.buffered.push(event.clone());
+        }
+        R::Unbuffered { index } => workflow_task::unbuffered(execution, *index as usize),
+        R::NextAttempt(attempt) => execution.tasks.next_attempt = *attempt,
+        R::TransientTask { attempt, scheduled_time } => {
+            workflow_task::transient(execution, *attempt, *scheduled_time)
+        }
+        R::OriginalSchedule(time) => workflow_task::carries_on(execution, *time),
+        R::Sticky(sticky) => execution.tasks.sticky = sticky.clone(),
+        R::TaskMoved { queue } => workflow_task::moved(execution, queue),
+        R::CloseAttempted(attempted) => execution.tasks.close_attempted = *attempted,
+        R::TaskFailure { cause } => execution.tasks.cause_of_last_failure = *cause,
+        R::TaskProblems(problems) => execution.tasks.problems = problems.clone(),
+        R::TaskEnded => execution.tasks.owed = None,
+
+        R::SignalRequest(id) => {
+            execution.requests.signal_ids.insert(id.clone());
+        }
+        R::CancelRequest(id) => execution.requests.cancel_id = id.clone(),
+        R::RequestAttached { request_id, event_type, event_id } => {
+            request::attach(execution, request_id, *event_type, *event_id)
+        }
+
+        R::HeldByParent(held) => execution.parent.holds = *held,
+        R::ParentTold => execution.parent.report = None,
+        R::ChildTold { initiated_event_id } => {
+            child::change(execution, *initiated_event_id, |child| child.told_of_close = true)
+        }
+        R::ChildStarted { initiated_event_id, run_id } => {
+            child::change(execution, *initiated_event_id, |child| child::runs(child, run_id))
+        }
+        R::ExternalTold { initiated_event_id } => {
+            execution.externals.signals.remove(initiated_event_id);
+            execution.externals.cancels.remove(initiated_event_id);
+        }
+        R::ChildAsked { initiated_event_id } => {
+            child::change(execution, *initiated_event_id, |child| child.may_have_closed = false)
+        }
+        R::ChildElsewhere { initiated_event_id } => {
+            child::change(execution, *initiated_event_id, |child| child.is_elsewhere = true)
+        }
+
+        R::UpdateAdmitted { request, time } => update::noted(execution, request, *time),
+        R::UpdateForgotten { update_id } => {
+            execution.updates.admitted.remove(update_id);
+        }
+
+        R::MadeByReset { copied, request_id, time } => reset::made(execution, copied, request_id, *time),
+        R::Reset(made) => reset::has_made(execution, made),
+        R::EndsByReset => execution.resets.has_ended_it = true,
+
+        R::NexusStartFailed { scheduled_event_id, at, failure, next_time } => {
+            nexus::start_failed(execution, *scheduled_event_id, *at, failure.as_ref(), *next_time)
+        }
+        R::NexusCancelFailed { scheduled_event_id, at, failure, next_time } => {
+            nexus::cancel_failed(execution, *scheduled_event_id, *at, failure.as_ref(), *next_time)
+        }
+        R::CallbackTried(tried) => callback::tried(execution, tried),
+        R::UpdateRejected { update_id, at, failure } => {
+            callback::update_ended(execution, update_id, *at, || End::with_failure(failure.0.clone()))
+        }
+
+        R::ActivityStarted { scheduled_event_id, attempt, start } => {
+            activity::started(execution, *scheduled_event_id, *attempt, start)
+        }
+        R::Claim { holder: Holder::Activity(scheduled_event_id), claim } => {
+            activity::change(execution, *scheduled_event_id, |activity| activity.set_claim(claim.as_deref()))
+        }
+        R::Claim { claim, .. } => execution.claim = claim.clone(),
+        R::ActivityReturned { scheduled_event_id } => {
+            activity::change(execution, *scheduled_event_id, Activity::take_back)
+        }
+        R::ActivityRetry { scheduled_event_id, attempt, scheduled_time, interval, failure, at } => {
+            activity::change(execution, *scheduled_event_id, |activity| {
+                activity::put_off(activity, *attempt, *scheduled_time, *interval, failure.as_ref(), *at)
+            });
+            execution.latest = execution.latest.max(*at);
+        }
+        R::ActivityHeartbeat { scheduled_event_id, time, details } => {
+            activity::change(execution, *scheduled_event_id, |activity| {
+                (activity.heartbeat_time, activity.heartbeat_details) = (Some(*time), details.clone())
+            })
+        }
+        R::ActivityHeartbeatForgotten { scheduled_event_id } => {
+            activity::change(execution, *scheduled_event_id, |activity| {
+                (activity.heartbeat_time, activity.heartbeat_details) = (None, None)
+            })
+        }
+        R::ActivityPaused { scheduled_event_id, pause } => {
+            activity::paused(execution, *scheduled_event_id, pause.as_ref())
+        }
+        R::ActivityAttemptsReset { scheduled_event_id } => {
+            activity::change(execution, *scheduled_event_id, activity::count_anew)
+        }
+        R::ActivityReset { scheduled_event_id, heartbeats } => {
+            activity::change(execution, *scheduled_event_id, |activity| {
+                activity.is_reset = true;
+                activity.drops_heartbeat |= heartbeats;
+            })
+        }
+        R::ActivityRescheduled { scheduled_event_id, scheduled_time } => {
+            activity::change(execution, *scheduled_event_id, |activity| {
+                activity::reschedule(activity, *scheduled_time)
+            })
+        }
+        R::ActivityOptions { scheduled_event_id, options } => {
+            activity::change(execution, *scheduled_event_id, |activity| {
+                activity::set_options(activity, options)
+            })
+        }
+    }
+}

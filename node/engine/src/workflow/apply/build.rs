@@ -1,0 +1,66 @@
+//! Builds of workers, and the tasks that a run may be reset to.
+
+use everlog_proto::api::{
+    enums::v1::VersioningBehavior, history::v1::WorkflowTaskCompletedEventAttributes,
+    workflow::v1::ResetPointInfo,
+};
+
+use crate::{
+    base::{codec::Proto, time::Time},
+    workflow::execution::Execution,
+};
+
+/// Reset points that a run remembers; the oldest give way.
+const RESET_POINTS_MAX: usize = 20;
+
+/// The first task that a build of the worker completes is a point to reset to.
+#[allow(deprecated, reason = "workers without deployments say only a checksum or a stamp")]
+pub(super) fn completed_task(
+    execution: &mut Execution,
+    attributes: &WorkflowTaskCompletedEventAttributes,
+    event_id: i64,
+    at: Time,
+) {
+    let build_id = match &attributes.deployment_version {
+        Some(version) => &version.build_id,
+        None => attributes.worker_version.as_ref().map_or("", |stamp| &stamp.build_id),
+    };
+    note(execution, attributes, build_id);
+    let point = ResetPointInfo {
+        build_id: build_id.to_owned(),
+        binary_checksum: attributes.binary_checksum.clone(),
+        run_id: execution.run_id().to_owned(),
+        first_workflow_task_completed_id: event_id,
+        create_time: Some(at.proto()),
+        expire_time: None,
+        resettable: true,
+    };
+    let is_same = |known: &Proto<ResetPointInfo>| {
+        known.binary_checksum == point.binary_checksum && known.build_id == point.build_id
+    };
+    if !execution.builds.reset_points.iter().any(is_same) {
+        let points = &mut execution.builds.reset_points;
+        if points.len() == RESET_POINTS_MAX {
+            points.remove(0);
+        }
+        points.push(Proto(point));
+    }
+}
+
+/// Most tasks are completed by the same build as the one before, and the state before goes on sharing what is known.
+fn note(execution: &mut Execution, attributes: &WorkflowTaskCompletedEventAttributes, build_id: &str) {
+    let has_no_version = attributes.deployment_version.is_none() && !build_id.is_empty();
+    if has_no_version && execution.builds.latest != build_id {
+        execution.builds.latest = build_id.to_owned();
+    }
+    if attributes.versioning_behavior != VersioningBehavior::Unspecified as i32 {
+        return;
+    }
+    let unversioned = "unversioned".to_owned();
+    let of_build = has_no_version.then(|| format!("unversioned:{build_id}"));
+    for build in [unversioned].into_iter().chain(of_build) {
+        if !execution.builds.all.contains(&build) {
+            execution.builds.all.push(build);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Child workflows, as their parent sees them.
+
+use everlog_proto::api::history::v1::{
+    ChildWorkflowExecutionStartedEventAttributes, HistoryEvent,
+    StartChildWorkflowExecutionInitiatedEventAttributes, history_event::Attributes,
+};
+
+use crate::{
+    base::{codec::Proto, time::Time},
+    workflow::execution::{Child, Execution},
+};
+
+pub(super) fn initiated(
+    execution: &mut Execution,
+    attributes: &StartChildWorkflowExecutionInitiatedEventAttributes,
+    event: &HistoryEvent,
+) {
+    let child = Child {
+        initiated: Proto(attributes.clone()),
+        initiated_time: event.event_time.as_ref().map(Time::from_proto).unwrap_or_default(),
+        user_metadata: event.user_metadata.clone().map(Proto),
+        ..Child::default()
+    };
+    execution.children.insert(event.event_id, child.into());
+}
+
+pub(super) fn started(
+    execution: &mut Execution,
+    attributes: &ChildWorkflowExecutionStartedEventAttributes,
+    event_id: i64,
+) {
+    change(execution, attributes.initiated_event_id, |child| {
+        runs(child, attributes.workflow_execution.as_ref().map_or("", |child| &child.run_id));
+        child.started_event_id = event_id;
+    });
+}
+
+pub(super) fn runs(child: &mut Child, run_id: &str) {
+    child.run_id = run_id.to_owned();
+    // What the start alone needed.
+    child.initiated.0.input = None;
+    child.initiated.0.header = None;
+    child.initiated.0.memo = None;
+    child.user_metadata = None;
+}
+
+/// The event that tells of a child's start has its id only now.
+pub(super) fn flushed(execution: &mut Execution, event: &HistoryEvent) {
+    if let Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(a)) = &event.attributes {
+        change(execution, a.initiated_event_id, |child| child.started_event_id = event.event_id);
+    }
+}
+
+/// Changes a child if it is pending.
+pub(super) fn change(execution: &mut Execution, initiated_event_id: i64, change: impl FnOnce(&mut Child)) {
+    if let Some(child) = execution.children.get_mut(&initiated_event_id) {
+        change(child);
+    }
+}

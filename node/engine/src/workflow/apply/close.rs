@@ -1,0 +1,57 @@
+//! The end of a run.
+
+use everlog_proto::api::{
+    enums::v1::WorkflowExecutionStatus as Status,
+    history::v1::{HistoryEvent, history_event::Attributes},
+};
+
+use crate::{
+    base::{codec::Proto, shared::Shared, time::Time},
+    workflow::{execution::Execution, nexus::callback::Callback},
+};
+
+pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) {
+    let (status, new_run_id) = match &event.attributes {
+        Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
+            (Status::Completed, a.new_execution_run_id.clone())
+        }
+        Some(Attributes::WorkflowExecutionFailedEventAttributes(a)) => {
+            (Status::Failed, a.new_execution_run_id.clone())
+        }
+        Some(Attributes::WorkflowExecutionTimedOutEventAttributes(a)) => {
+            (Status::TimedOut, a.new_execution_run_id.clone())
+        }
+        Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
+            (Status::ContinuedAsNew, a.new_execution_run_id.clone())
+        }
+        Some(Attributes::WorkflowExecutionCanceledEventAttributes(_)) => (Status::Canceled, String::new()),
+        _ => (Status::Terminated, String::new()),
+    };
+    execution.status = status as i32;
+    execution.close_time = Some(at);
+    execution.close_event_id = event.event_id;
+    execution.new_run_id = new_run_id;
+    // What was pending stays to be seen: descriptions of closed runs show it.
+    execution.timers.clear();
+    execution.tasks.buffered.clear();
+    if execution.is_ended_by_reset() {
+        // The run that the reset made sends those that it still wants.
+        execution.externals = Shared::default();
+    }
+    execution.parent.holds = false;
+    execution.tasks.sticky = None;
+    if !execution.updates.admitted.is_empty() {
+        execution.updates.admitted.clear();
+    }
+    let goes_on = !execution.new_run_id.is_empty() || execution.is_ended_by_reset();
+    if !goes_on && execution.start.parent_workflow_execution.is_some() {
+        execution.parent.report = Some(Proto(event.clone()).into());
+    }
+    let is_of_workflow = |callback: &Callback| callback.update.is_none();
+    if execution.new_run_id.is_empty() && execution.nexus.callbacks.iter().any(is_of_workflow) {
+        execution.nexus.end = Some(Proto(event.clone()).into());
+        for callback in execution.nexus.callbacks.iter_mut().filter(|callback| is_of_workflow(callback)) {
+            callback.attempts.next_time = at;
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Nexus operations of the workflow.
+
+use everlog_proto::api::{
+    enums::v1::EventType,
+    failure::v1::Failure,
+    history::v1::{
+        HistoryEvent, NexusOperationCancelRequestCompletedEventAttributes,
+        NexusOperationCancelRequestFailedEventAttributes, NexusOperationCancelRequestedEventAttributes,
+        NexusOperationScheduledEventAttributes, NexusOperationStartedEventAttributes,
+    },
+};
+
+use crate::{
+    base::{codec::Proto, event::event_type, time::Time},
+    workflow::{
+        execution::Execution,
+        nexus::{Attempts, NexusCancel, NexusOperation, Settled},
+    },
+};
+
+pub(super) fn scheduled(
+    execution: &mut Execution,
+    attributes: &NexusOperationScheduledEventAttributes,
+    event_id: i64,
+    at: Time,
+) {
+    let operation = NexusOperation {
+        scheduled: Proto(attributes.clone()),
+        scheduled_time: at,
+        start: Attempts::from(at),
+        ..NexusOperation::default()
+    };
+    execution.nexus.operations.insert(event_id, operation.into());
+}
+
+pub(super) fn started(
+    execution: &mut Execution,
+    attributes: &NexusOperationStartedEventAttributes,
+    at: Time,
+) {
+    change(execution, attributes.scheduled_event_id, |operation| {
+        operation.start.succeed(at);
+        operation.started_time = Some(at);
+        operation.operation_token = attributes.operation_token.clone();
+        // What the start alone needed.
+        operation.scheduled.0.input = None;
+        if let Some(cancel) = &mut operation.cancel {
+            cancel.attempts.next_time = at;
+        }
+    });
+}
+
+pub(super) fn cancel_requested(
+    execution: &mut Execution,
+    attributes: &NexusOperationCancelRequestedEventAttributes,
+    event_id: i64,
+    at: Time,
+) {
+    change(execution, attributes.scheduled_event_id, |operation| {
+        operation.cancel = Some(NexusCancel {
+            requested_event_id: event_id,
+            requested_time: at,
+            attempts: Attempts::from(at),
+            settled: None,
+        });
+    });
+}
+
+pub(super) fn cancel_heard(
+    execution: &mut Execution,
+    attributes: &NexusOperationCancelRequestCompletedEventAttributes,
+    at: Time,
+) {
+    change_cancel(execution, attributes.scheduled_event_id, |cancel| {
+        cancel.attempts.succeed(at);
+        cancel.settled = Some(Settled::Succeeded);
+    });
+}
+
+pub(super) fn cancel_rejected(
+    execution: &mut Execution,
+    attributes: &NexusOperationCancelRequestFailedEventAttributes,
+    at: Time,
+) {
+    change_cancel(execution, attributes.scheduled_event_id, |cancel| {
+        cancel.attempts.fail(at, attributes.failure.clone().map(Proto), at);
+        cancel.settled = Some(Settled::Failed);
+    });
+}
+
+pub(super) fn finished(execution: &mut Execution, scheduled_event_id: i64, event: &HistoryEvent) {
+    let ended = execution.nexus.operations.remove(&scheduled_event_id);
+    let timed_out = event_type(event) == EventType::NexusOperationTimedOut;
+    if !timed_out && ended.is_some_and(|operation| operation.is_started()) {
+        execution.nexus.ended.insert(scheduled_event_id);
+    }
+}
+
+/// A call to start an operation has failed and will be made again.
+pub(super) fn start_failed(
+    execution: &mut Execution,
+    scheduled_event_id: i64,
+    at: Time,
+    failure: Option<&Proto<Failure>>,
+    next_time: Time,
+) {
+    change(execution, scheduled_event_id, |operation| {
+        operation.start.fail(at, failure.cloned(), next_time);
+    });
+}
+
+/// The same for a call to cancel one.
+pub(super) fn cancel_failed(
+    execution: &mut Execution,
+    scheduled_event_id: i64,
+    at: Time,
+    failure: Option<&Proto<Failure>>,
+    next_time: Time,
+) {
+    change_cancel(execution, scheduled_event_id, |cancel| {
+        cancel.attempts.fail(at, failure.cloned(), next_time);
+    });
+}
+
+/// Changes an operation if it is pending.
+fn change(execution: &mut Execution, scheduled_event_id: i64, change: impl FnOnce(&mut NexusOperation)) {
+    if let Some(operation) = execution.nexus.operations.get_mut(&scheduled_event_id) {
+        change(operation);
+    }
+}
+
+/// Changes a request to cancel an operation, if there is one.
+fn change_cancel(
+    execution: &mut Execution,
+    scheduled_event_id: i64,
+    change_it: impl FnOnce(&mut NexusCancel),
+) {
+    change(execution, scheduled_event_id, |operation| {
+        operation.cancel.as_mut().map(change_it);
+    });
+}

@@ -1,0 +1,48 @@
+//! Pauses of the workflow, and what is shown of them and of those of its activities.
+
+use everlog_proto::api::{
+    enums::v1::WorkflowExecutionStatus, history::v1::WorkflowExecutionPausedEventAttributes,
+};
+
+use crate::{
+    base::time::Time,
+    workflow::execution::{Execution, Pause},
+};
+
+pub(super) fn paused(
+    execution: &mut Execution,
+    attributes: &WorkflowExecutionPausedEventAttributes,
+    at: Time,
+) {
+    let pause = Pause {
+        time: at,
+        identity: attributes.identity.clone(),
+        reason: attributes.reason.clone(),
+        request_id: attributes.request_id.clone(),
+    };
+    execution.status = WorkflowExecutionStatus::Paused as i32;
+    execution.pauses.workflow = Some(pause);
+    note(execution);
+}
+
+pub(super) fn unpaused(execution: &mut Execution) {
+    execution.status = WorkflowExecutionStatus::Running as i32;
+    execution.pauses.workflow = None;
+    note(execution);
+}
+
+/// The workflow itself, and why; then each type of which an activity is paused, once.
+pub(super) fn note(execution: &mut Execution) {
+    let mut entries: Vec<String> = Vec::new();
+    if let Some(pause) = &execution.pauses.workflow {
+        entries.push(format!("Workflow:{}", execution.workflow_id()));
+        entries.extend((!pause.reason.is_empty()).then(|| format!("Reason:{}", pause.reason)));
+    }
+    for activity in execution.activities.values().filter(|activity| activity.is_paused()) {
+        let entry = format!("property:activityType={}", activity.kind());
+        if !entries.contains(&entry) {
+            entries.push(entry);
+        }
+    }
+    execution.pauses.info = entries;
+}

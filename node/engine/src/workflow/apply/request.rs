@@ -1,0 +1,28 @@
+//! Ids of requests that events answer.
+
+use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
+
+use crate::{
+    base::event::event_type,
+    workflow::execution::{AttachedRequest, Execution},
+};
+
+/// Events that answer a request are found again by the request's id.
+pub(super) fn note(execution: &mut Execution, event: &HistoryEvent) {
+    let request_id = match &event.attributes {
+        Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a)) => &a.attached_request_id,
+        Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => match &a.accepted_request {
+            Some(request) => &request.request_id,
+            None => return,
+        },
+        _ => return,
+    };
+    if !request_id.is_empty() {
+        attach(execution, request_id, event_type(event) as i32, event.event_id);
+    }
+}
+
+pub(super) fn attach(execution: &mut Execution, request_id: &str, event_type: i32, event_id: i64) {
+    let attached = AttachedRequest { event_type, event_id };
+    execution.requests.attached.insert(request_id.to_owned(), attached);
+}

@@ -1,0 +1,46 @@
+//! A run that a reset has made, and what the one that was reset remembers of it.
+
+use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
+
+use super::{callback, pause};
+use crate::{
+    base::time::{Time, set_duration},
+    workflow::execution::{Copied, Execution, MadeByReset},
+};
+
+/// Resets of one run that are told from their repetitions; the oldest give way.
+const RESETS_REMEMBERED_MAX: usize = 20;
+
+/// The events so far are those of another run, and nobody has paused this one. Timeouts count from now, and what
+/// nobody has started is scheduled now.
+pub(super) fn made(execution: &mut Execution, copied: &[Copied], request_id: &str, now: Time) {
+    let resets = &mut execution.resets;
+    resets.copied = copied.to_vec();
+    resets.original_start_time = Some(execution.start_time);
+    resets.request_id = request_id.to_owned();
+    execution.status = WorkflowExecutionStatus::Running as i32;
+    execution.pauses.workflow = None;
+    pause::note(execution);
+    callback::forget_ended_updates(execution);
+    let backoff = execution.execution_time.since(execution.start_time);
+    execution.start_time = now;
+    execution.execution_time = now + backoff;
+    let all = set_duration(execution.start.workflow_execution_timeout.as_ref()).map(|timeout| now + timeout);
+    let run = set_duration(execution.start.workflow_run_timeout.as_ref()).map(|timeout| now + timeout);
+    execution.start.0.workflow_execution_expiration_time = all.map(Time::proto);
+    execution.run_expiration = run.map(|run| all.map_or(run, |all| run.min(all)));
+    for child in execution.children.values_mut() {
+        child.may_have_closed = true;
+    }
+    for activity in execution.activities.values_mut() {
+        (activity.scheduled_time, activity.first_scheduled_time) = (now, now);
+    }
+}
+
+pub(super) fn has_made(execution: &mut Execution, made: &MadeByReset) {
+    let all = &mut execution.resets.made;
+    if all.len() == RESETS_REMEMBERED_MAX {
+        all.remove(0);
+    }
+    all.push(made.clone());
+}

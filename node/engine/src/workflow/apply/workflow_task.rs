@@ -1,0 +1,90 @@
+//! Workflow tasks: owed, completed, failed; and the events that wait for the end of one.
+
+use everlog_proto::api::{
+    enums::v1::TaskQueueKind,
+    history::v1::{WorkflowTaskCompletedEventAttributes, WorkflowTaskScheduledEventAttributes},
+};
+
+use super::build;
+use crate::{
+    base::time::{Time, duration},
+    workflow::{
+        execution::{Execution, Problems, WorkflowTask},
+        versioning,
+    },
+};
+
+pub(super) fn scheduled(
+    execution: &mut Execution,
+    attributes: &WorkflowTaskScheduledEventAttributes,
+    event_id: i64,
+    at: Time,
+) {
+    let queue = attributes.task_queue.clone().unwrap_or_default();
+    let tasks = &mut execution.tasks;
+    let sticky = tasks.sticky.as_ref().filter(|_| queue.kind == TaskQueueKind::Sticky as i32);
+    let sticky_timeout = sticky.map(|sticky| sticky.schedule_to_start_timeout);
+    tasks.has_first = true;
+    tasks.owed = Some(WorkflowTask {
+        scheduled_event_id: event_id,
+        attempt: attributes.attempt,
+        scheduled_time: at,
+        original_scheduled_time: at,
+        sticky_timeout,
+        queue: queue.name,
+        start_to_close_timeout: duration(attributes.start_to_close_timeout.as_ref()),
+        written: true,
+    });
+}
+
+/// An attempt after a failure, of which nothing is written yet.
+pub(super) fn transient(execution: &mut Execution, attempt: i32, scheduled_time: Time) {
+    execution.tasks.owed = Some(WorkflowTask {
+        scheduled_event_id: execution.next_event_id,
+        attempt,
+        scheduled_time,
+        original_scheduled_time: scheduled_time,
+        queue: execution.task_queue().to_owned(),
+        sticky_timeout: None,
+        start_to_close_timeout: duration(execution.start.workflow_task_timeout.as_ref()),
+        written: false,
+    });
+}
+
+/// A heartbeat carries on the task that was first scheduled at this time.
+pub(super) fn carries_on(execution: &mut Execution, since: Time) {
+    if let Some(task) = &mut execution.tasks.owed {
+        task.original_scheduled_time = since;
+    }
+}
+
+/// From the sticky queue to the normal one.
+pub(super) fn moved(execution: &mut Execution, queue: &str) {
+    if let Some(task) = &mut execution.tasks.owed {
+        task.queue = queue.to_owned();
+        task.sticky_timeout = None;
+    }
+}
+
+pub(super) fn unbuffered(execution: &mut Execution, index: usize) {
+    if index < execution.tasks.buffered.len() {
+        execution.tasks.buffered.remove(index);
+    }
+}
+
+pub(super) fn completed(
+    execution: &mut Execution,
+    attributes: &WorkflowTaskCompletedEventAttributes,
+    event_id: i64,
+    at: Time,
+) {
+    let tasks = &mut execution.tasks;
+    tasks.owed = None;
+    tasks.next_attempt = 1;
+    tasks.last_completed_started_event_id = attributes.started_event_id;
+    tasks.last_completed_event_id = event_id;
+    tasks.close_attempted = false;
+    tasks.problems = Problems::default();
+    build::completed_task(execution, attributes, event_id, at);
+    versioning::task_completed(&mut execution.versioning, attributes);
+}

@@ -1,0 +1,222 @@
+//! Runs that move from one scenario to another, and histories that no server has written.
+
+use std::collections::BTreeSet;
+
+use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
+use prost::Message as _;
+
+use crate::{
+    base::{limits::Limits, reject::Reject, time::Time},
+    shard::World,
+    testing::Scenario,
+    visibility::Row,
+    workflow::{
+        decide::{activity::pending_info, import::Import},
+        message::derived_id,
+        pending,
+        record::Event,
+        reply::Reply,
+        request::Request,
+    },
+};
+
+fn scenario(lines: &str) -> Scenario {
+    let mut scenario = Scenario::new(Limits::default());
+    tell(&mut scenario, lines);
+    scenario
+}
+
+fn tell(scenario: &mut Scenario, lines: &str) {
+    lines.split(';').filter(|line| !line.trim().is_empty()).for_each(|line| scenario.tell(line));
+}
+
+/// All runs with their workflow ids: ancestors first, and of one id the closed ones.
+fn export(scenario: &Scenario) -> Vec<(String, Import)> {
+    let mut runs = scenario.tables.executions();
+    runs.sort_by_key(|run| (run.start.parent_workflow_execution.is_some(), run.is_running()));
+    let imports = runs.iter().map(|run| {
+        let import = Import {
+            run_id: run.run_id().to_owned(),
+            events: scenario.tables.history(run.key()).into_iter().map(Event::new).collect(),
+            activities: run.activities.values().map(|it| pending_info(it, Time(0))).collect(),
+            attributes: Default::default(),
+        };
+        (run.workflow_id().to_owned(), import)
+    });
+    imports.collect()
+}
+
+fn import(scenario: &mut Scenario, (id, import): (String, Import)) -> Result<bool, Reject> {
+    let reply = scenario.request(&id, Request::Import(Box::new(import)))?;
+    Ok(matches!(reply, Reply::Imported { is_new: true }))
+}
+
+#[test]
+fn copies_of_one_history_share_no_row_and_no_request_id() {
+    // More copies than blocks, so that some share one.
+    const COPIES: usize = 65;
+    let (_, run) = export(&scenario("start w")).remove(0);
+    let mut here = scenario("");
+    for copy in 0..COPIES {
+        let (id, mut run) = (format!("copy-{copy}"), run.clone());
+        let mut first = HistoryEvent::decode(&run.events[0].bytes[..]).unwrap();
+        if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut first.attributes {
+            started.workflow_id.clone_from(&id);
+        }
+        run.events[0] = Event::new(first);
+        assert_eq!(import(&mut here, (id, run)), Ok(true));
+    }
+    let runs = here.tables.executions();
+    let sort_keys: BTreeSet<_> = runs.iter().map(|run| Row::of(run).sort_key()).collect();
+    let request_ids: BTreeSet<_> = runs.iter().map(|run| derived_id(run.key(), 5, "signal")).collect();
+    assert_eq!((sort_keys.len(), request_ids.len()), (COPIES, COPIES));
+}
+
+#[test]
+fn a_run_reaches_another_namespace_only_where_commands_may() {
+    let (id, mut run) = export(&scenario("start w; take w; finish w child=c")).remove(0);
+    for event in &mut run.events {
+        let mut changed = HistoryEvent::decode(&event.bytes[..]).unwrap();
+        if let Some((_, namespace_id)) = crate::workflow::decide::import::namespace_of(&mut changed) {
+            *namespace_id = "other".into();
+        }
+        *event = Event::new(changed);
+    }
+    for cross_namespace_commands in [false, true] {
+        let mut target = Scenario::new(Limits { cross_namespace_commands, ..Limits::default() });
+        assert_eq!(import(&mut target, (id.clone(), run.clone())).is_ok(), cross_namespace_commands);
+    }
+}
+
+#[test]
+fn a_run_goes_on_as_it_would_have_at_its_source() {
+    let activity = "start w; take w; finish w activity=a timer=t,60s";
+    let parent = "start w; take w; finish w child=c; take w; finish w";
+    for (before, after) in [
+        ("start w", "take w; finish w complete"),
+        ("start w delay=60s", "wait 61s; take w; finish w complete"),
+        (activity, "take-activity w; complete-activity w a; wait 61s"),
+        (
+            &*format!("{activity}; take-activity w; fail-activity w a no"),
+            "wait 2s; take-activity w; complete-activity w a",
+        ),
+        (&*format!("{activity}; take-activity w; wait 1s"), "wait 2s; signal w go"),
+        (parent, "take c; finish c complete"),
+        (parent, "terminate w"),
+        (&*format!("{parent}; signal w go; take w; finish w; reset w 13"), "take c; finish c complete"),
+        ("start w; pause-workflow w; signal w go", "unpause-workflow w; take w"),
+    ] {
+        // The two clocks agree.
+        let waited = before.find("wait").map_or("", |at| &before[at..]);
+        let (mut source, mut target) = (scenario(before), scenario(waited));
+        for run in export(&source) {
+            assert_eq!(import(&mut target, run), Ok(true), "{before}");
+        }
+        for run in export(&source) {
+            assert_eq!(import(&mut target, run), Ok(false), "{before}");
+        }
+        tell(&mut source, after);
+        tell(&mut target, after);
+        let told = source.end();
+        assert!(!told.contains("! "), "{before}; {after}: {told}");
+        assert_eq!(target.end(), told, "{before}; {after}");
+    }
+}
+
+#[test]
+fn a_task_that_has_failed_is_owed_again() {
+    let mut target = scenario("");
+    import(&mut target, export(&scenario("start w; take w; fail-task w")).remove(0)).unwrap();
+    assert!(target.end().ends_with("5 WorkflowTaskScheduled on q\ntodo: workflow task on q\n"));
+}
+
+#[test]
+fn a_closed_run_does_nothing_again_and_displaces_no_later_one() {
+    let source = scenario("start w; deaf; take w; finish w child=c complete; start w request=again");
+    let (mut runs, mut target) = (export(&source), scenario("deaf"));
+    runs.reverse();
+    let running = runs[0].1.run_id.clone();
+    runs.into_iter().for_each(|run| assert_eq!(import(&mut target, run), Ok(true)));
+    for run in target.tables.executions() {
+        assert_eq!(pending::messages(&run), []);
+        assert_eq!(target.tables.current(&run.key().workflow).as_deref(), Some(&*running));
+    }
+}
+
+#[test]
+fn nothing_is_lost_in_silence() {
+    let (mut source, mut target) =
+        (scenario("start w; take w; finish w timer=t,1s"), scenario("start x; start w"));
+    let rejection =
+        |target: &mut Scenario, source: &Scenario| format!("{:?}", import(target, export(source).remove(0)));
+    assert!(rejection(&mut target, &source).contains("has this workflow id"));
+    tell(&mut target, "terminate w");
+    assert_eq!(rejection(&mut target, &source), "Ok(true)");
+    tell(&mut source, "wait 2s");
+    assert_eq!(rejection(&mut target, &source), "Ok(false)");
+    tell(&mut source, "signal w late");
+    assert!(rejection(&mut target, &source).contains("event 8 (WorkflowExecutionSignaled) is not here"));
+    let mut held = export(&source).remove(0);
+    held.1.events.truncate(3);
+    assert!(format!("{:?}", import(&mut scenario(""), held)).contains("a worker holds"));
+}
+
+#[test]
+fn a_retry_of_the_source_does_not_run_a_workflow_again() {
+    let (mut source, mut target) = (scenario("start w retry=1s,3 run-timeout=100s"), scenario(""));
+    assert_eq!(import(&mut target, export(&source).remove(0)), Ok(true));
+    tell(&mut target, "take w; finish w complete");
+    tell(&mut source, "wait 105s");
+    let rejection = format!("{:?}", import(&mut target, export(&source).remove(1)));
+    assert!(rejection.contains("has ended here"), "{rejection}");
+}
+
+#[test]
+fn a_hostile_history_is_rejected_or_harmless() {
+    let source = scenario(
+        "start w retry=1s,2 run-timeout=100s; take w; finish w activity=a activity=b timer=t,60s child=c;
+         take-activity w; complete-activity w a; signal w go; take w; fail-task w",
+    );
+    let (id, whole) = export(&source).remove(0);
+    let mut histories: Vec<Vec<HistoryEvent>> = Vec::new();
+    let events: Vec<HistoryEvent> = whole.events.iter().map(|event| (*event.event).clone()).collect();
+    for (at, event) in whole.events.iter().enumerate() {
+        let with = |instead: Vec<HistoryEvent>| [&events[..at], &instead, &events[at + 1..]].concat();
+        let numbered = |events: Vec<HistoryEvent>| {
+            (1..).zip(events).map(|(event_id, event)| HistoryEvent { event_id, ..event }).collect::<Vec<_>>()
+        };
+        histories.extend([vec![], vec![events[at].clone(); 2]].map(with).map(numbered));
+        // Every seventh byte is another.
+        for (place, flip) in (0..event.bytes.len()).step_by(7).zip([0x01, 0x08, 0x7f].into_iter().cycle()) {
+            let mut bytes = event.bytes.to_vec();
+            bytes[place] ^= flip;
+            histories.extend(HistoryEvent::decode(&bytes[..]).map(|event| with(vec![event])));
+        }
+        for (seconds, number) in [(i64::MAX, i32::MAX), (i64::MIN, i32::MIN)] {
+            let (mut event, length) =
+                (events[at].clone(), Some(prost_types::Duration { seconds, nanos: number }));
+            match &mut event.attributes {
+                Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
+                    (a.workflow_run_timeout, a.first_workflow_task_backoff) = (length, length);
+                }
+                Some(Attributes::WorkflowTaskScheduledEventAttributes(a)) => a.attempt = number,
+                Some(Attributes::TimerStartedEventAttributes(a)) => a.start_to_fire_timeout = length,
+                Some(Attributes::ActivityTaskScheduledEventAttributes(a)) => {
+                    a.schedule_to_close_timeout = length
+                }
+                _ => event.event_time = Some(prost_types::Timestamp { seconds, nanos: number }),
+            }
+            histories.push(with(vec![event]));
+        }
+    }
+    let (mut taken, all) = (0, histories.len());
+    for events in histories {
+        let (mut target, events) = (scenario(""), events.into_iter().map(Event::new).collect());
+        match import(&mut target, (id.clone(), Import { events, ..whole.clone() })) {
+            Ok(_) => taken += 1,
+            Err(_) => assert!(target.tables.rows().is_empty()),
+        }
+        tell(&mut target, "take w; take-activity w; wait 200s; signal w go; terminate w");
+    }
+    assert!(taken > all / 10 && taken < all * 9 / 10, "{taken} of {all}");
+}

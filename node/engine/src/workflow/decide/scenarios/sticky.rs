@@ -1,0 +1,153 @@
+//! Sticky queues: the worker that knows a workflow is asked first, and everybody else if it is gone.
+
+use super::{check, expect};
+
+#[test]
+fn a_failure_on_the_sticky_queue_costs_the_stickiness_and_no_attempt() {
+    check(
+        "
+        start     order
+        take      order
+        finish    order sticky=mine
+        signal    order
+        take      order
+        fail-task order
+        ",
+        expect![[r#"
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionSignaled signal
+            6 WorkflowTaskScheduled on mine
+            7 WorkflowTaskStarted
+            8 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "broken"
+            9 WorkflowTaskScheduled on q
+            todo: workflow task on q
+        "#]],
+    );
+}
+
+#[test]
+fn a_failure_on_the_normal_queue_counts_though_the_run_was_sticky_to_a_worker_that_is_gone() {
+    check(
+        "
+        start     order
+        take      order
+        finish    order sticky=mine
+        signal    order
+        no-poller order
+        take      order queue=q
+        fail-task order
+        ",
+        expect![[r#"
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionSignaled signal
+            6 WorkflowTaskScheduled on mine
+            7 WorkflowTaskStarted
+            8 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "broken"
+            todo: workflow task on q attempt 2
+        "#]],
+    );
+}
+
+#[test]
+fn a_query_that_nobody_polls_for_goes_to_the_normal_queue_and_is_rejected_there() {
+    check(
+        "
+        start     order
+        take      order
+        finish    order sticky=mine
+        query     order
+        no-poller order
+        no-poller order
+        ",
+        expect![[r#"
+            query order state: ! FailedPrecondition("no poller seen for task queue recently, worker may be down")
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+        "#]],
+    );
+}
+
+#[test]
+fn a_query_behind_a_task_hears_that_nobody_polls() {
+    check(
+        "
+        start order
+        query order
+        wait 2s
+        no-poller order for=8s
+        ",
+        expect![[r#"
+            query order state: ! FailedPrecondition("no poller seen for task queue recently, worker may be down: no poll of \"q\" for at least 8 s")
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            todo: workflow task on q
+        "#]],
+    );
+}
+
+#[test]
+fn a_query_hears_why_the_task_fails() {
+    check(
+        "
+        start order
+        take order
+        fail-task order division-by-zero
+        take order
+        query order
+        wait 2s
+        query order
+        fail-task order still-broken
+        query order
+        ",
+        expect![[r#"
+            query order state: ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: division-by-zero
+            query order state: ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: still-broken
+            ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: still-broken
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "division-by-zero"
+            todo: workflow task on q attempt 3
+        "#]],
+    );
+}
+
+#[test]
+fn a_task_that_reached_no_worker_goes_to_the_next() {
+    check(
+        "
+        start order
+        take order
+        signal order go
+        return order
+        finish order
+        take order request=next
+        finish order activity=a
+        take-activity order a
+        return order/a
+        take-activity order a request=next
+        complete-activity order a
+        ",
+        expect![[r#"
+            ! NotFound: Workflow task not found.
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowExecutionSignaled go
+            4 WorkflowTaskStarted
+            5 WorkflowTaskCompleted
+            6 ActivityTaskScheduled a
+            7 ActivityTaskStarted 6 attempt 1
+            8 ActivityTaskCompleted 6 started 7
+            9 WorkflowTaskScheduled on q
+            todo: workflow task on q
+        "#]],
+    );
+}

@@ -1,0 +1,297 @@
+//! The state of one workflow run: the fold of its records.
+//!
+//! Data and a few questions about it: a small core, and parts that change together. Who changes it is `evolve`,
+//! who decides is `decide/`; nobody else writes a field. Everything here is persisted (`stored`); what only the
+//! leader remembers is in [`crate::workflow::volatile`].
+
+mod activity;
+mod attributes;
+mod build;
+mod child;
+mod external;
+mod nexus;
+mod pause;
+mod request;
+mod reset;
+mod start;
+mod stored;
+mod time_skipping;
+mod timer;
+mod update;
+mod workflow_task;
+
+use std::collections::BTreeMap;
+
+use everlog_proto::api::{
+    common::v1::Payload, enums::v1::WorkflowExecutionStatus,
+    history::v1::WorkflowExecutionStartedEventAttributes, workflow::v1::ResetPointInfo,
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    activity::{Activity, ActivityStart},
+    attributes::Visible,
+    build::Builds,
+    child::{Child, Parent},
+    external::{ExternalCancel, ExternalSignal, Externals},
+    nexus::Nexus,
+    pause::{Pause, Pauses},
+    request::{AttachedRequest, Requests},
+    reset::{Copied, MadeByReset, Resets},
+    start::{CronRun, Origin},
+    time_skipping::{Skipping, begins_ahead, skipped_before},
+    timer::Timer,
+    update::{AdmittedUpdate, Updates},
+    workflow_task::{Problems, Sticky, Tasks, WorkflowTask},
+};
+use crate::{
+    base::{
+        codec::Proto,
+        key::RunKey,
+        mutant::{self, Bug},
+        payload::keywords,
+        shared::Shared,
+        time::Time,
+    },
+    semaphore::{Claim, Holder},
+    workflow::versioning::{self, Versioning},
+};
+
+/// Serialized by itself it is its core alone; [`Execution::encode`] adds the parts.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Execution {
+    pub key: Option<RunKey>,
+    /// How many batches of records this state has folded. An entry names the version it follows.
+    pub version: u64,
+    pub start_time: Time,
+    /// When the first workflow task may run: later than the start by its back-off.
+    pub execution_time: Time,
+    pub run_expiration: Option<Time>,
+    pub status: i32,
+    pub close_time: Option<Time>,
+    /// The event that closed the run, kept to answer result polls without reading history.
+    pub close_event_id: i64,
+    pub new_run_id: String,
+    /// A closed run is deleted after this moment.
+    pub retain_until: Option<Time>,
+    pub deleted: bool,
+    /// The latest time at which anything happened to the run. If it lies ahead, a clock was set back since.
+    pub latest: Time,
+
+    pub next_event_id: i64,
+    pub history_bytes: i64,
+    /// Running hash over all event bytes: equal on every replica at the same version.
+    pub history_hash: u64,
+    pub state_transitions: i64,
+
+    // The parts, each stored as a record with a version of its own.
+    /// Attributes of the first event. `input` is kept only where a retry or cron may need it again.
+    #[serde(skip)]
+    pub start: Shared<Proto<WorkflowExecutionStartedEventAttributes>>,
+    #[serde(skip)]
+    pub origin: Shared<Origin>,
+    #[serde(skip)]
+    pub tasks: Tasks,
+    /// By scheduled event id.
+    #[serde(skip)]
+    pub activities: Shared<BTreeMap<i64, Shared<Activity>>>,
+    /// By timer id.
+    #[serde(skip)]
+    pub timers: Shared<BTreeMap<String, Timer>>,
+    /// Child workflows, by initiated event id. Those of a closed run have not heard of it yet.
+    #[serde(skip)]
+    pub children: Shared<BTreeMap<i64, Shared<Child>>>,
+    #[serde(skip)]
+    pub externals: Shared<Externals>,
+    #[serde(skip)]
+    pub parent: Parent,
+    #[serde(skip)]
+    pub requests: Requests,
+    #[serde(skip)]
+    pub visible: Shared<Visible>,
+    #[serde(skip)]
+    pub pauses: Shared<Pauses>,
+    #[serde(skip)]
+    pub builds: Shared<Builds>,
+    /// On which version of its workers it is.
+    #[serde(skip)]
+    pub versioning: Shared<Versioning>,
+    #[serde(skip)]
+    pub updates: Shared<Updates>,
+    #[serde(skip)]
+    pub resets: Shared<Resets>,
+    #[serde(skip)]
+    pub skipping: Shared<Skipping>,
+    #[serde(skip)]
+    pub nexus: Shared<Nexus>,
+    /// On a slot, if only so many workflows of its kind may run at once.
+    #[serde(skip)]
+    pub claim: Option<Box<Claim>>,
+    #[cfg(feature = "next-release")]
+    #[serde(skip)]
+    pub signal_bytes: u64,
+}
+
+impl Execution {
+    /// The state before the first record.
+    pub fn fresh(key: RunKey) -> Execution {
+        let tasks = Tasks { next_attempt: 1, ..Tasks::default() };
+        Execution { key: Some(key), next_event_id: 1, tasks, ..Execution::default() }
+    }
+
+    pub fn key(&self) -> &RunKey {
+        self.key.as_ref().expect("an execution is only handled after its first event")
+    }
+
+    pub fn run_id(&self) -> &str {
+        &self.key().run_id
+    }
+
+    pub fn workflow_id(&self) -> &str {
+        &self.key().workflow.workflow_id
+    }
+
+    pub fn status(&self) -> WorkflowExecutionStatus {
+        WorkflowExecutionStatus::try_from(self.status).unwrap_or(WorkflowExecutionStatus::Unspecified)
+    }
+
+    /// Whether the run is open, paused or not.
+    pub fn is_running(&self) -> bool {
+        matches!(self.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.status() == WorkflowExecutionStatus::Paused
+    }
+
+    /// Whether tasks of the run are handed out.
+    pub fn hands_out(&self) -> bool {
+        self.is_running()
+            && (!self.is_paused() || mutant::is(Bug::PausedRunHandedOut))
+            && !self.waits_for_slot()
+    }
+
+    pub fn waits_for_slot(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.waits())
+    }
+
+    /// The claims that have not ended: its own, and those of its activities.
+    pub fn claims(&self) -> impl Iterator<Item = &Claim> {
+        let of_activities = self.activities.values().filter_map(|activity| activity.claim());
+        self.claim.as_deref().into_iter().chain(of_activities).filter(|_| self.is_running())
+    }
+
+    pub fn claim_of(&self, holder: Holder) -> Option<&Claim> {
+        let claim = match holder {
+            Holder::Activity(scheduled_event_id) => self.activities.get(&scheduled_event_id)?.claim(),
+            Holder::Workflow | Holder::StandaloneActivity => self.claim.as_deref(),
+        };
+        claim.filter(|_| self.is_running())
+    }
+
+    pub fn task_queue(&self) -> &str {
+        self.start.task_queue.as_ref().map_or("", |queue| &queue.name)
+    }
+
+    pub fn workflow_type(&self) -> &str {
+        self.start.workflow_type.as_ref().map_or("", |kind| &kind.name)
+    }
+
+    pub fn history_length(&self) -> i64 {
+        self.next_event_id - 1
+    }
+
+    pub fn expiration(&self) -> Option<Time> {
+        self.start.workflow_execution_expiration_time.as_ref().map(Time::from_proto)
+    }
+
+    /// Whether some workflow task was ever completed: before that, no worker knows this run.
+    pub fn has_completed_task(&self) -> bool {
+        self.tasks.last_completed_event_id > 0
+    }
+
+    /// The run for which an event of this history was written: this one, unless a reset has copied it.
+    pub fn writer_of(&self, event_id: i64) -> &str {
+        let of = self.resets.copied.iter().find(|copied| event_id <= copied.last_event_id);
+        of.map_or_else(|| self.run_id(), |copied| &copied.run_id)
+    }
+
+    /// The latest run that resetting this one has made; empty if there is none.
+    pub fn reset_run_id(&self) -> &str {
+        self.resets.made.last().map_or("", |made| &made.run_id)
+    }
+
+    pub fn is_ended_by_reset(&self) -> bool {
+        self.resets.has_ended_it
+    }
+
+    /// The search attributes as lists and descriptions show them: those of the workflow, and `BuildIds`.
+    pub fn shown_search_attributes(&self) -> BTreeMap<String, Proto<Payload>> {
+        let mut shown = self.visible.search_attributes.clone();
+        let (of_versions, pinned) = versioning::search_attributes(&self.versioning);
+        shown.extend(of_versions.into_iter().map(|(name, payload)| (name.to_owned(), Proto(payload))));
+        // The others are those of workers without a version, as long as the run is with them.
+        let unversioned = self.builds.all.iter().filter(|_| !self.versioning.is_versioned());
+        let builds: Vec<&String> = pinned.iter().chain(unversioned).collect();
+        if !builds.is_empty() {
+            shown.insert("BuildIds".into(), Proto(keywords(builds)));
+        }
+        if !self.pauses.info.is_empty() {
+            shown.insert("TemporalPauseInfo".into(), Proto(keywords(self.pauses.info.iter())));
+        }
+        if let Some(problems) = self.tasks.problems.reported() {
+            shown.insert("TemporalReportedProblems".into(), Proto(keywords(problems)));
+        }
+        let checksums: Vec<&String> = self
+            .builds
+            .reset_points
+            .iter()
+            .map(|point| {
+                #[allow(deprecated, reason = "workers without deployments say only this")]
+                let checksum = &point.binary_checksum;
+                checksum
+            })
+            .filter(|checksum| !checksum.is_empty())
+            .collect();
+        if !checksums.is_empty() {
+            shown.insert("BinaryChecksums".into(), Proto(keywords(&checksums)));
+        }
+        shown
+    }
+
+    /// The reset points as descriptions show them. Those that the run has handed on expire with its history.
+    pub fn shown_reset_points(&self) -> Vec<ResetPointInfo> {
+        let until = self.retain_until.filter(|_| !self.new_run_id.is_empty()).map(Time::proto);
+        let points = self.builds.reset_points.iter();
+        points
+            .map(|point| ResetPointInfo { expire_time: point.expire_time.or(until), ..point.0.clone() })
+            .collect()
+    }
+
+    /// What the run's state has beside what its history has: that is bounded with the history.
+    pub fn state_bytes(&self) -> usize {
+        use prost::Message;
+        let activity = |activity: &Shared<Activity>| {
+            let details = activity.heartbeat_details.as_ref().map_or(0, |details| details.0.encoded_len());
+            details + activity.last_failure.as_ref().map_or(0, |failure| failure.0.encoded_len())
+        };
+        self.activities.values().map(activity).sum::<usize>() + self.buffered_bytes()
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        use prost::Message;
+        self.tasks.buffered.iter().map(|event| event.encoded_len()).sum()
+    }
+
+    pub fn has_buffered_finish_of(&self, scheduled_event_id: i64) -> bool {
+        self.tasks
+            .buffered
+            .iter()
+            .any(|event| crate::base::event::finished_activity(event) == Some(scheduled_event_id))
+    }
+
+    /// The first workflow task has not been scheduled because its back-off has not passed.
+    pub fn is_backing_off(&self) -> bool {
+        self.is_running() && !self.tasks.has_first && self.execution_time > self.start_time
+    }
+}

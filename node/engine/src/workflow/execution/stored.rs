@@ -1,0 +1,126 @@
+//! How a run's state is stored: a record of its core and of each part that says anything.
+//!
+//! A part that changes its shape gets a new version, and its old shape is read by one more line here. A new part
+//! gets a letter: states without it have its default, which is never written.
+
+use super::Execution;
+use crate::base::{
+    codec::{self, CodecError},
+    rows::StoredState,
+};
+
+const KIND: u8 = b'X';
+/// Of the core.
+const VERSION: u8 = 1;
+
+impl StoredState for Execution {
+    fn encode(&self) -> Vec<u8> {
+        Execution::encode(self)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Execution, CodecError> {
+        Execution::decode(bytes)
+    }
+
+    fn approximate_bytes(&self) -> usize {
+        // Most of it are the attributes of its first event, which take that much however little they say.
+        const EXECUTION_BYTES: usize = 3 << 10;
+        const ACTIVITY_BYTES: usize = 1 << 10;
+        EXECUTION_BYTES + self.activities.len() * ACTIVITY_BYTES + self.buffered_bytes()
+    }
+}
+
+impl Execution {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(1024);
+        bytes.extend([KIND, VERSION]);
+        codec::append_framed(&mut bytes, self);
+        codec::append_part(&mut bytes, b'S', 1, &*self.start);
+        codec::append_part(&mut bytes, b'O', 1, &*self.origin);
+        codec::append_part(&mut bytes, b'W', 1, &self.tasks);
+        codec::append_part(&mut bytes, b'A', 1, &*self.activities);
+        codec::append_part(&mut bytes, b'T', 1, &*self.timers);
+        codec::append_part(&mut bytes, b'C', 1, &*self.children);
+        codec::append_part(&mut bytes, b'E', 1, &*self.externals);
+        codec::append_part(&mut bytes, b'P', 1, &self.parent);
+        codec::append_part(&mut bytes, b'R', 1, &self.requests);
+        codec::append_part(&mut bytes, b'M', 1, &*self.visible);
+        codec::append_part(&mut bytes, b'H', 1, &*self.pauses);
+        codec::append_part(&mut bytes, b'B', 1, &*self.builds);
+        codec::append_part(&mut bytes, b'V', 1, &*self.versioning);
+        codec::append_part(&mut bytes, b'U', 1, &*self.updates);
+        codec::append_part(&mut bytes, b'Z', 1, &*self.resets);
+        codec::append_part(&mut bytes, b'N', 1, &*self.nexus);
+        codec::append_part(&mut bytes, b'K', 1, &*self.skipping);
+        codec::append_part(&mut bytes, b'L', 1, &self.claim);
+        #[cfg(feature = "next-release")]
+        codec::append_part(&mut bytes, b'+', 1, &self.signal_bytes);
+        bytes
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Execution, CodecError> {
+        let mut rest = codec::body(KIND, VERSION, bytes)?;
+        let mut execution: Execution = codec::decode_body(codec::take_framed(&mut rest)?)?;
+        while !rest.is_empty() {
+            let (part, version, body) = codec::take_part(&mut rest)?;
+            match (part, version) {
+                (b'S', 1) => execution.start = codec::decode_body(body)?,
+                (b'O', 1) => execution.origin = codec::decode_body(body)?,
+                (b'W', 1) => execution.tasks = codec::decode_body(body)?,
+                (b'A', 1) => execution.activities = codec::decode_body(body)?,
+                (b'T', 1) => execution.timers = codec::decode_body(body)?,
+                (b'C', 1) => execution.children = codec::decode_body(body)?,
+                (b'E', 1) => execution.externals = codec::decode_body(body)?,
+                (b'P', 1) => execution.parent = codec::decode_body(body)?,
+                (b'R', 1) => execution.requests = codec::decode_body(body)?,
+                (b'M', 1) => execution.visible = codec::decode_body(body)?,
+                (b'H', 1) => execution.pauses = codec::decode_body(body)?,
+                (b'B', 1) => execution.builds = codec::decode_body(body)?,
+                (b'V', 1) => execution.versioning = codec::decode_body(body)?,
+                (b'U', 1) => execution.updates = codec::decode_body(body)?,
+                (b'Z', 1) => execution.resets = codec::decode_body(body)?,
+                (b'N', 1) => execution.nexus = codec::decode_body(body)?,
+                (b'K', 1) => execution.skipping = codec::decode_body(body)?,
+                (b'L', 1) => execution.claim = codec::decode_body(body)?,
+                #[cfg(feature = "next-release")]
+                (b'+', 1) => execution.signal_bytes = codec::decode_body(body)?,
+                (kind, version) => return Err(CodecError::Version { kind, version }),
+            }
+        }
+        Ok(execution)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{base::key::WorkflowKey, workflow::execution::Pauses};
+
+    fn execution() -> Execution {
+        Execution::fresh(WorkflowKey::new("namespace", "workflow").run("run"))
+    }
+
+    #[test]
+    fn only_parts_that_say_something_are_stored() {
+        let mut execution = execution();
+        let without = execution.encode();
+        execution.pauses = Pauses { workflow: None, info: vec!["everything".to_owned()] }.into();
+        let with = execution.encode();
+        assert!(with.starts_with(&without) && with.len() > without.len());
+        assert_eq!(Execution::decode(&with).expect("it decodes"), execution);
+        execution.pauses = Pauses::default().into();
+        assert_eq!(Execution::decode(&without).expect("it decodes"), execution);
+    }
+
+    #[test]
+    fn a_part_of_a_later_release_is_rejected() {
+        for (name, version) in [(b'!', 1), (b'W', 2)] {
+            let mut bytes = execution().encode();
+            codec::append_part(&mut bytes, name, version, &1_u8);
+            let rejected = Execution::decode(&bytes);
+            assert!(
+                matches!(rejected, Err(CodecError::Version { kind, version: found }) if (kind, found) == (name, version))
+            );
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The row of a run in lists.
+
+use everlog_proto::api::common::v1::WorkflowExecution;
+
+use crate::{
+    base::codec::CodecError,
+    visibility::{Closed, Parent, Row, encode_payloads},
+    workflow::execution::Execution,
+};
+
+/// The row of a run whose stored state this is.
+pub fn row_of_state(state: &[u8]) -> Result<Row, CodecError> {
+    Execution::decode(state).map(|execution| Row::of(&execution))
+}
+
+impl Row {
+    pub fn of(execution: &Execution) -> Row {
+        let key = execution.key();
+        let start = &execution.start;
+        let own = || (key.workflow.workflow_id.to_string(), key.run_id.to_string());
+        let named = |execution: &WorkflowExecution| (execution.workflow_id.clone(), execution.run_id.clone());
+        let root = start.root_workflow_execution.as_ref().filter(|root| !root.workflow_id.is_empty());
+        let (root_workflow_id, root_run_id) = root.map_or_else(own, named);
+        let parent = start.parent_workflow_execution.as_ref().filter(|parent| !parent.workflow_id.is_empty());
+        Row {
+            namespace_id: key.workflow.namespace_id.to_string(),
+            workflow_id: key.workflow.workflow_id.to_string(),
+            run_id: key.run_id.to_string(),
+            workflow_type: execution.workflow_type().to_owned(),
+            task_queue: execution.task_queue().to_owned(),
+            status: execution.status,
+            start_time: execution.start_time.0,
+            execution_time: execution.execution_time.0,
+            close_time: execution.close_time.map(|time| time.0),
+            closed: execution.close_time.map(|_| Closed {
+                history_length: execution.history_length(),
+                history_size_bytes: execution.history_bytes,
+                state_transition_count: execution.state_transitions,
+            }),
+            memo: encode_payloads(&execution.visible.memo),
+            search_attributes: encode_payloads(&execution.shown_search_attributes()),
+            parent: parent.map(|parent| Parent {
+                namespace_id: start.parent_workflow_namespace_id.clone(),
+                workflow_id: parent.workflow_id.clone(),
+                run_id: parent.run_id.clone(),
+            }),
+            root_workflow_id,
+            root_run_id,
+            first_run_id: start.first_execution_run_id.clone(),
+        }
+    }
+
+    /// Whether two states of a run have the same row. Most changes of a run show in no list; what its first
+    /// event said never changes.
+    pub fn is_same(before: &Execution, after: &Execution) -> bool {
+        before.status == after.status
+            && before.close_time == after.close_time
+            && before.start_time == after.start_time
+            && before.execution_time == after.execution_time
+            // Only a closed run shows how long it has become.
+            && (after.close_time.is_none() || before.version == after.version)
+            && before.visible == after.visible
+            && before.builds == after.builds
+            && before.versioning == after.versioning
+            && before.pauses == after.pauses
+            && before.tasks.problems.reported() == after.tasks.problems.reported()
+    }
+}

@@ -1,0 +1,426 @@
+//! Completion callbacks: whom a workflow, an update or a standalone activity tells how it ended.
+//!
+//! Each is tried until it is taken or rejected for good. One that leads back to this cluster completes an
+//! operation of another workflow: it is a message between workflows like any other. Others go out by HTTP.
+
+use everlog_proto::api::{
+    common::v1::{Callback as ApiCallback, Link, Payload, Payloads, callback::Variant, link},
+    enums::v1::{CallbackState, EventType, TimeoutType},
+    failure::v1::{
+        ApplicationFailureInfo, CanceledFailureInfo, Failure, TerminatedFailureInfo, TimeoutFailureInfo,
+        failure::FailureInfo,
+    },
+    history::v1::{HistoryEvent, history_event::Attributes},
+    update::v1::{Outcome as UpdateOutcome, outcome},
+    workflow::v1::{CallbackInfo, callback_info},
+};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Attempts, Outcome, Settled};
+use crate::{
+    base::{
+        codec::{self, Proto},
+        key::RunKey,
+        stamp::Stamp,
+        time::Time,
+    },
+    standalone::{Kind, StandaloneRun},
+    workflow::{
+        decide::{nexus::next_time, update::abandoned},
+        execution::Execution,
+    },
+};
+
+/// Where callbacks to operations of this cluster go.
+pub const SYSTEM_URL: &str = "temporal://system";
+/// The header with the [`OperationRef`].
+pub const TOKEN_HEADER: &str = "temporal-callback-token";
+/// Parts it from its signature, which the node adds and verifies.
+pub const SIGNATURE_MARK: char = '.';
+/// The header in which a handler may say the operation's token, if the end is told before the start.
+pub const OPERATION_TOKEN_HEADER: &str = "nexus-operation-token";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Callback {
+    pub callback: Proto<ApiCallback>,
+    pub registered: Time,
+    pub attempts: Attempts,
+    pub settled: Option<Settled>,
+    /// The request that brought it to an update or an activity. A repetition of that request brings nothing.
+    pub request_id: String,
+    /// None if it waits for the end of the workflow or the activity.
+    pub update: Option<OfUpdate>,
+}
+
+/// The update that a callback waits for.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OfUpdate {
+    pub id: String,
+    /// Once the update has ended: the key of that end in the run's `update_ends`.
+    pub end: Option<u32>,
+}
+
+/// One attempt to deliver a callback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Delivery {
+    /// The callback's place among those of its run.
+    pub index: u32,
+    /// Attempts that failed before.
+    pub made: i32,
+    /// It goes to another server.
+    pub is_external: bool,
+}
+
+/// What came of an attempt.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Tried {
+    pub index: u32,
+    pub at: Time,
+    pub failure: Option<Proto<Failure>>,
+    pub next_time: Time,
+    pub settled: Option<Settled>,
+}
+
+/// Names an operation to whoever will complete it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct OperationRef {
+    pub run: RunKey,
+    /// The event of the workflow that scheduled it; of one that runs on its own there is none, which is zero.
+    pub scheduled_event_id: i64,
+    pub request_id: String,
+}
+
+/// Callbacks of one run that are delivered at a time: each carries a copy of the result.
+const UNDER_WAY_MAX: usize = 16;
+
+const TOKEN_KIND: u8 = b'B';
+const TOKEN_VERSION: u8 = 1;
+const CHECKSUM_BYTES: usize = 8;
+
+impl OperationRef {
+    pub fn on_its_own(run: RunKey, request_id: &str) -> OperationRef {
+        OperationRef { run, scheduled_event_id: 0, request_id: request_id.to_owned() }
+    }
+
+    /// The operation, if it runs on its own.
+    pub fn standalone(&self) -> Option<StandaloneRun> {
+        let run = || StandaloneRun { kind: Kind::Operation, run: self.run.clone() };
+        (self.scheduled_event_id == 0).then(run)
+    }
+
+    /// As the value of a header.
+    pub fn encode(&self) -> String {
+        let mut bytes = codec::encode(TOKEN_KIND, TOKEN_VERSION, self);
+        bytes.extend(xxh3_64(&bytes).to_le_bytes());
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    pub fn decode(text: &str) -> Option<OperationRef> {
+        let text = text.split(SIGNATURE_MARK).next()?;
+        let digits: Vec<u32> = text.chars().map(|c| c.to_digit(16)).collect::<Option<_>>()?;
+        let bytes: Vec<u8> =
+            digits.chunks(2).map(|pair| pair.iter().fold(0, |n, d| n * 16 + d) as u8).collect();
+        let (body, checksum) = bytes.split_at(bytes.len().checked_sub(CHECKSUM_BYTES)?);
+        let sound = digits.len().is_multiple_of(2) && xxh3_64(body).to_le_bytes() == checksum;
+        sound.then(|| codec::decode(TOKEN_KIND, TOKEN_VERSION, body).ok())?
+    }
+}
+
+/// What an operation is told when it ends.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Completion {
+    /// None if the token was damaged, or is nobody's.
+    pub operation: Option<OperationRef>,
+    /// Only needed if the operation does not know that it was started.
+    pub operation_token: String,
+    pub started: Time,
+    pub closed: Time,
+    pub links: Vec<Proto<Link>>,
+    pub end: End,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum End {
+    Succeeded(Option<Proto<Payload>>),
+    Failed { failure: Box<Proto<Failure>>, canceled: bool },
+}
+
+impl End {
+    /// Of several results the first counts.
+    pub fn with_result(result: Option<&Payloads>) -> End {
+        End::Succeeded(result.and_then(|result| result.payloads.first().cloned()).map(Proto))
+    }
+
+    pub fn with_failure(failure: Failure) -> End {
+        End::Failed { failure: Box::new(Proto(failure)), canceled: false }
+    }
+
+    pub fn of_update(outcome: Option<&UpdateOutcome>) -> End {
+        match outcome.and_then(|outcome| outcome.value.as_ref()) {
+            Some(outcome::Value::Success(result)) => End::with_result(Some(result)),
+            Some(outcome::Value::Failure(failure)) => End::with_failure(failure.clone()),
+            None => End::Succeeded(None),
+        }
+    }
+}
+
+/// A completion for somebody elsewhere.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Posted {
+    pub url: String,
+    pub header: Vec<(String, String)>,
+    pub completion: Completion,
+}
+
+impl Posted {
+    pub fn new(callback: &Callback, completion: Completion) -> Posted {
+        let header = match &callback.callback.variant {
+            Some(Variant::Nexus(nexus)) => nexus.header.clone().into_iter().collect(),
+            _ => Vec::new(),
+        };
+        Posted { url: callback.url().to_owned(), header, completion }
+    }
+}
+
+impl Callback {
+    pub fn new(callback: ApiCallback, registered: Time) -> Callback {
+        Callback { callback: Proto(callback), registered, ..Callback::default() }
+    }
+
+    pub fn url(&self) -> &str {
+        match &self.callback.variant {
+            Some(Variant::Nexus(nexus)) => &nexus.url,
+            _ => "",
+        }
+    }
+
+    pub fn header(&self, name: &str) -> &str {
+        let Some(Variant::Nexus(nexus)) = &self.callback.variant else { return "" };
+        let found = nexus.header.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+        found.map_or("", |(_, value)| value)
+    }
+
+    pub fn is_of_this_cluster(&self) -> bool {
+        self.url() == SYSTEM_URL
+    }
+
+    pub fn waits_for(&self, update_id: &str) -> bool {
+        self.update.as_ref().is_some_and(|update| update.id == update_id && update.end.is_none())
+    }
+
+    /// The attempt that is to be made next, once the callback is triggered.
+    pub fn delivery(&self, index: usize) -> Option<Delivery> {
+        let (index, made, is_external) = (index as u32, self.attempts.made, !self.is_of_this_cluster());
+        self.settled.is_none().then_some(Delivery { index, made, is_external })
+    }
+
+    pub fn completion(&self, started: Time, closed: Time, link: link::Variant, end: End) -> Completion {
+        Completion {
+            operation: OperationRef::decode(self.header(TOKEN_HEADER)),
+            operation_token: self.header(OPERATION_TOKEN_HEADER).to_owned(),
+            started,
+            closed,
+            links: vec![Proto(Link { variant: Some(link) })],
+            end,
+        }
+    }
+
+    pub fn note(&mut self, tried: &Tried) {
+        match tried.settled {
+            Some(Settled::Succeeded) => self.attempts.succeed(tried.at),
+            _ => self.attempts.fail(tried.at, tried.failure.clone(), tried.next_time),
+        }
+        self.settled = tried.settled;
+    }
+
+    pub fn info(&self, triggered: bool, now: Time) -> CallbackInfo {
+        let backs_off = self.settled.is_none() && self.attempts.is_backing_off(now);
+        let state = match self.settled {
+            Some(Settled::Succeeded) => CallbackState::Succeeded,
+            Some(Settled::Failed) => CallbackState::Failed,
+            None if !triggered => CallbackState::Standby,
+            None if backs_off => CallbackState::BackingOff,
+            None => CallbackState::Scheduled,
+        };
+        let trigger = match &self.update {
+            None => callback_info::trigger::Variant::WorkflowClosed(callback_info::WorkflowClosed {}),
+            Some(update) => callback_info::trigger::Variant::UpdateWorkflowExecutionCompleted(
+                callback_info::UpdateWorkflowExecutionCompleted { update_id: update.id.clone() },
+            ),
+        };
+        CallbackInfo {
+            callback: Some(self.callback.0.clone()),
+            trigger: Some(callback_info::Trigger { variant: Some(trigger) }),
+            registration_time: Some(self.registered.proto()),
+            state: state as i32,
+            attempt: self.attempts.made,
+            last_attempt_complete_time: self.attempts.last_complete_time.map(Time::proto),
+            last_attempt_failure: self.attempts.last_failure.clone().map(|failure| failure.0),
+            next_attempt_schedule_time: backs_off.then(|| self.attempts.next_time.proto()),
+            ..CallbackInfo::default()
+        }
+    }
+}
+
+impl Delivery {
+    /// What an outcome means for the callback. It counts only for the attempt that it was. A receiver that stays away
+    /// does not keep a closed run for ever: the first attempt behind its retention is the last.
+    pub fn tried(
+        self,
+        callbacks: &[Callback],
+        outcome: &Outcome,
+        stamp: &Stamp<'_>,
+        at: Time,
+        retain_until: Option<Time>,
+    ) -> Option<Tried> {
+        let index = self.index;
+        if callbacks.get(index as usize)?.delivery(index as usize) != Some(self) {
+            return None;
+        }
+        let Outcome::Error { failure, retryable } = outcome else {
+            return Some(Tried {
+                index,
+                at,
+                failure: None,
+                next_time: at,
+                settled: Some(Settled::Succeeded),
+            });
+        };
+        let is_last = !retryable || retain_until.is_some_and(|until| until <= stamp.now);
+        let (failure, next_time) = (Some((**failure).clone()), next_time(stamp, self.made));
+        Some(Tried { index, at, failure, next_time, settled: is_last.then_some(Settled::Failed) })
+    }
+}
+
+/// Whether the end that a callback waits for has come. An update ends with its run at the latest, unless a reset hands
+/// it to another.
+pub fn is_triggered(execution: &Execution, callback: &Callback) -> bool {
+    match &callback.update {
+        None => execution.nexus.end.is_some(),
+        Some(update) => update.end.is_some() || !(execution.is_running() || execution.is_ended_by_reset()),
+    }
+}
+
+/// The callbacks that a run has yet to deliver.
+pub fn owed(execution: &Execution) -> impl Iterator<Item = (Delivery, &Callback)> {
+    let triggered =
+        execution.nexus.callbacks.iter().enumerate().filter(|(_, it)| is_triggered(execution, it));
+    triggered.filter_map(|(index, callback)| Some((callback.delivery(index)?, callback)))
+}
+
+/// Those of them that may be under way now, the longest due first.
+pub fn due<'a>(owed: impl Iterator<Item = (Delivery, &'a Callback)>, now: Time) -> Vec<Delivery> {
+    let timed = owed.map(|(delivery, callback)| (callback.attempts.next_time, delivery));
+    let mut due: Vec<(Time, Delivery)> = timed.filter(|(at, _)| *at <= now).collect();
+    due.sort_unstable();
+    due.into_iter().take(UNDER_WAY_MAX).map(|(_, delivery)| delivery).collect()
+}
+
+/// What a triggered callback of a run says. The name of the namespace in its link is the shell's to fill in.
+pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completion> {
+    use link::workflow_event::{EventReference, Reference, RequestIdReference};
+    let link = |reference| {
+        link::Variant::WorkflowEvent(link::WorkflowEvent {
+            namespace: String::new(),
+            workflow_id: execution.workflow_id().to_owned(),
+            run_id: execution.run_id().to_owned(),
+            reference: Some(reference),
+        })
+    };
+    let Some(update) = &callback.update else {
+        let first = EventReference { event_id: 1, event_type: EventType::WorkflowExecutionStarted as i32 };
+        let (closed, end) = (execution.close_time?, end(execution.nexus.end.as_ref()?)?);
+        return Some(callback.completion(
+            execution.start_time,
+            closed,
+            link(Reference::EventRef(first)),
+            end,
+        ));
+    };
+    let (closed, end) = match update.end {
+        Some(key) => (**execution.nexus.update_ends.get(&key)?).clone(),
+        None => (execution.close_time?, End::with_failure(abandoned())),
+    };
+    let accepted = RequestIdReference {
+        request_id: callback.request_id.clone(),
+        event_type: EventType::WorkflowExecutionUpdateAccepted as i32,
+    };
+    Some(callback.completion(callback.registered, closed, link(Reference::RequestIdRef(accepted)), end))
+}
+
+/// The end of a workflow as that of an operation.
+fn end(event: &HistoryEvent) -> Option<End> {
+    let failed = |message: &str, canceled: bool, info: FailureInfo| {
+        let failure = Failure { message: message.into(), failure_info: Some(info), ..Failure::default() };
+        End::Failed { failure: Box::new(Proto(failure)), canceled }
+    };
+    Some(match event.attributes.as_ref()? {
+        Attributes::WorkflowExecutionCompletedEventAttributes(a) => End::with_result(a.result.as_ref()),
+        Attributes::WorkflowExecutionFailedEventAttributes(a) => {
+            End::with_failure(a.failure.clone().unwrap_or_default())
+        }
+        Attributes::WorkflowExecutionCanceledEventAttributes(a) => {
+            let info = CanceledFailureInfo { details: a.details.clone(), ..Default::default() };
+            failed("operation canceled", true, FailureInfo::CanceledFailureInfo(info))
+        }
+        Attributes::WorkflowExecutionTimedOutEventAttributes(_) => {
+            let info = TimeoutFailureInfo {
+                timeout_type: TimeoutType::Unspecified as i32,
+                ..TimeoutFailureInfo::default()
+            };
+            failed("operation exceeded internal timeout", false, FailureInfo::TimeoutFailureInfo(info))
+        }
+        Attributes::WorkflowExecutionTerminatedEventAttributes(_) => failed(
+            "operation terminated",
+            false,
+            FailureInfo::TerminatedFailureInfo(TerminatedFailureInfo::default()),
+        ),
+        _ => return None,
+    })
+}
+
+/// Why a completion was not taken, as the descriptions of callbacks tell it.
+pub fn rejection(kind: &str, why: &str, retryable: bool) -> Failure {
+    let info = ApplicationFailureInfo { non_retryable: !retryable, ..ApplicationFailureInfo::default() };
+    let colon = if why.is_empty() { "" } else { ": " };
+    Failure {
+        message: format!("handler error ({kind}){colon}{why}"),
+        failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+        ..Failure::default()
+    }
+}
+
+/// The kind and the reason of such a rejection.
+pub fn rejection_parts(failure: &Failure) -> (&str, &str) {
+    let parts = failure.message.strip_prefix("handler error (").and_then(|rest| rest.split_once("): "));
+    parts.unwrap_or(("INTERNAL", &failure.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::key::WorkflowKey;
+
+    #[test]
+    fn few_callbacks_are_under_way_and_a_retry_waits_its_turn() {
+        let mut callbacks = vec![Callback::default(); 100];
+        callbacks[0].attempts.next_time = Time(1);
+        let owed = callbacks.iter().enumerate().map(|(index, it)| (it.delivery(index).unwrap(), it));
+        assert!(due(owed, Time(1)).iter().map(|delivery| delivery.index).eq(1..=UNDER_WAY_MAX as u32));
+    }
+
+    #[test]
+    fn a_token_is_whole_or_nothing() {
+        let operation = OperationRef {
+            run: WorkflowKey::new("n", "w").run("r"),
+            scheduled_event_id: 5,
+            request_id: "id".into(),
+        };
+        let text = operation.encode();
+        assert_eq!(OperationRef::decode(&text), Some(operation));
+        for damaged in ["", "0", "zz", &text[1..], &text[..text.len() - 2], &text.replace('5', "6")] {
+            assert_eq!(OperationRef::decode(damaged), None, "{damaged}");
+        }
+    }
+}

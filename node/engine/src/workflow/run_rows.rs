@@ -1,0 +1,257 @@
+//! How runs lie in the tables: which rows a change writes.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use everlog_proto::api::common::v1::Payload;
+use prost::Message;
+
+use crate::{
+    base::{
+        codec::{CodecError, Proto},
+        entity::{EntityKey, guarded},
+        key::WorkflowKey,
+        mutant::{self, Bug},
+        rows::{
+            self, ApplyError, Kind, Rows, StoredState, check_version, current_key, execution_key,
+            history_key, history_start, run_row, wake_key,
+        },
+    },
+    visibility::{Row as ListRow, index},
+    workflow::{
+        apply::evolve_change,
+        execution::Execution,
+        pending::{self, PendingRow},
+        record::{Change, Event, InternalRecord, Record},
+    },
+};
+
+/// Applies one committed change. If it does not fit, some of it may be written: the caller takes that back.
+pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, ApplyError> {
+    let before = rows.state::<Execution>(&execution_key(&change.run))?;
+    let found = before.as_ref().map_or(0, |execution| execution.version);
+    check_version(&change.run, change.version, found)?;
+    let after = match &change.prepared {
+        Some(prepared) => prepared.clone(),
+        None => {
+            let mut execution = before.as_deref().cloned().unwrap_or_default();
+            evolve_change(&mut execution, change);
+            if mutant::is(Bug::ReplicaDiffers) {
+                execution.requests.signal_count = 0;
+            }
+            Arc::new(execution)
+        }
+    };
+    if after.deleted {
+        delete(rows, before.as_deref(), &after)?;
+    } else {
+        write(rows, before.as_deref(), &after, change)?;
+    }
+    Ok(after)
+}
+
+fn write(
+    rows: &mut impl Rows,
+    before: Option<&Execution>,
+    after: &Arc<Execution>,
+    change: &Change,
+) -> Result<(), CodecError> {
+    let run = &change.run;
+    if before.is_none()
+        && (after.is_running() || !change.records.contains(&Record::Internal(InternalRecord::Superseded)))
+    {
+        rows.upsert(current_key(&run.workflow), run.run_id.as_bytes().to_vec());
+    }
+    let events: Vec<&Event> = change.records.iter().filter_map(event_of).collect();
+    for events in in_rows(&events) {
+        rows.put_new(history_key(run, events[0].event.event_id), history_bytes(events));
+    }
+    let owed = (before.and_then(PendingRow::of), PendingRow::of(after));
+    match owed {
+        (None, Some(owed)) if !mutant::is(Bug::PendingRowMissing) => {
+            rows.put_new(run_row(Kind::Owed, run), owed.encode());
+        }
+        (Some(_), None) => rows.delete(run_row(Kind::Owed, run)),
+        (Some(before), Some(owed)) if before != owed => rows.put(run_row(Kind::Owed, run), owed.encode()),
+        _ => {}
+    }
+    let wakes = (before.and_then(pending::wake_at), pending::wake_at(after));
+    if wakes.0 != wakes.1 {
+        if let Some(old) = wakes.0 {
+            rows.delete(wake_key(old, run));
+        }
+        if let Some(new) = wakes.1
+            && !mutant::is(Bug::WakeRowMissing)
+        {
+            rows.put_new(wake_key(new, run), wake_value(after));
+        }
+    }
+    if !before.is_some_and(|before| ListRow::is_same(before, after)) {
+        let old = before.map(ListRow::of);
+        index::replace(rows, run.workflow.slot(), old.as_ref(), Some(&ListRow::of(after)))?;
+    }
+    match before {
+        None => rows.put_new_state(execution_key(run), after.clone()),
+        Some(_) => rows.put_state(execution_key(run), after.clone()),
+    }
+    Ok(())
+}
+
+/// Memory that a written or deleted row takes in an apply, besides its value and a workflow id in its key.
+const ROW_BYTES: usize = 256;
+
+/// Estimates the memory that [`apply`] and the event log take for a change, on the high side, without encoding
+/// anything.
+pub(crate) fn output_bytes(before: &Execution, after: &Execution) -> usize {
+    let index_rows = |run: &Execution| {
+        index::attribute_rows_max(run.visible.search_attributes.values().map(|value| value.data.len()))
+    };
+    let bytes = |fields: &BTreeMap<String, Proto<Payload>>| {
+        fields.iter().map(|(name, value)| name.len() + value.encoded_len()).sum::<usize>()
+    };
+    let index = (index_rows(before) + index_rows(after)) * ROW_BYTES;
+    // The payloads in a state are copies from its history, or are counted by `state_bytes`.
+    let state = after.approximate_bytes() + after.history_bytes as usize + after.state_bytes();
+    // The event log has a copy of the row in lists, without the memo.
+    let listed = bytes(&after.visible.memo) + 2 * bytes(&after.visible.search_attributes);
+    let deleted_rows = if after.deleted { after.history_length() as usize } else { 0 };
+    index + state + listed + deleted_rows * (ROW_BYTES + after.workflow_id().len())
+}
+
+/// The rows by which a leader finds a run that wants something.
+pub(crate) fn waking(run: &Execution) -> impl Iterator<Item = Vec<u8>> {
+    let owed = pending::owes(run).then(|| run_row(Kind::Owed, run.key()));
+    owed.into_iter().chain(pending::wake_at(run).map(|at| wake_key(at, run.key())))
+}
+
+/// Removes all rows of a run.
+pub(crate) fn delete(
+    rows: &mut impl Rows,
+    before: Option<&Execution>,
+    after: &Execution,
+) -> Result<(), CodecError> {
+    let run = after.key();
+    if rows.get(&current_key(&run.workflow)).as_deref() == Some(run.run_id.as_bytes()) {
+        rows.delete(current_key(&run.workflow));
+    }
+    rows.delete(run_row(Kind::Execution, run));
+    rows.delete_numbered(history_start(run));
+    // To remove a row that is not there would leave a tombstone, which each new leader reads.
+    if before.is_none_or(pending::owes) {
+        rows.delete(run_row(Kind::Owed, run));
+    }
+    if let Some(before) = before {
+        if let Some(wake) = pending::wake_at(before) {
+            rows.delete(wake_key(wake, run));
+        }
+        index::replace(rows, run.workflow.slot(), Some(&ListRow::of(before)), None)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn event_of(record: &Record) -> Option<&Event> {
+    match record {
+        Record::Event(event) | Record::Flushed(event) => Some(event),
+        Record::Internal(_) => None,
+    }
+}
+
+/// A row of a history is read as a whole, so it ends with the event that crosses this bound. Only a reset
+/// writes so many events at once.
+const HISTORY_ROW_BYTES_MAX: usize = 1 << 20;
+
+/// The events of one change as rows.
+pub(crate) fn in_rows<'a>(events: &'a [&'a Event]) -> impl Iterator<Item = &'a [&'a Event]> {
+    let mut bytes = 0;
+    events.chunk_by(move |before, _| {
+        bytes += before.bytes.len();
+        let fits = bytes < HISTORY_ROW_BYTES_MAX;
+        bytes = if fits { bytes } else { 0 };
+        fits
+    })
+}
+
+/// Events as the API's `History` message has them: rows put end to end are a `History` again.
+fn history_bytes(events: &[&Event]) -> Vec<u8> {
+    const EVENTS_FIELD: u8 = 1 << 3 | 2;
+    let mut bytes = Vec::with_capacity(events.iter().map(|event| event.bytes.len() + 6).sum());
+    for event in events {
+        bytes.push(EVENTS_FIELD);
+        prost::encoding::encode_varint(event.bytes.len() as u64, &mut bytes);
+        bytes.extend_from_slice(&event.bytes);
+    }
+    bytes
+}
+
+/// The events of history rows, put end to end.
+pub fn decode_history(bytes: &[u8]) -> Result<everlog_proto::api::history::v1::History, prost::DecodeError> {
+    everlog_proto::api::history::v1::History::decode(bytes)
+}
+
+/// The events of a history row from an id on, each with its bytes as they were written.
+pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeError> {
+    let mut events = Vec::new();
+    while !row.is_empty() {
+        let whole = row;
+        prost::encoding::decode_key(&mut row)?;
+        let length = prost::encoding::decode_varint(&mut row)? as usize;
+        let Some((bytes, rest)) = row.split_at_checked(length) else {
+            // Cut short, which this says in its own words.
+            return decode_history(whole).map(|_| events);
+        };
+        row = rest;
+        let event = Event::of_bytes(Bytes::copy_from_slice(bytes))?;
+        if event.event.event_id >= from {
+            events.push(event);
+        }
+    }
+    Ok(events)
+}
+
+/// A wake row says when it was written, by the clock of its time.
+pub fn wake_value(execution: &Execution) -> Vec<u8> {
+    execution.world_time(execution.latest).0.to_be_bytes().to_vec()
+}
+
+impl EntityKey for WorkflowKey {
+    type Change = Vec<Change>;
+
+    fn of_change(changes: &Self::Change) -> Self {
+        changes[0].run.workflow.clone()
+    }
+
+    fn named(&self) -> (&'static str, &str, &str) {
+        ("workflow", &self.namespace_id, &self.workflow_id)
+    }
+
+    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+        vec![Self::new(namespace_id, id)]
+    }
+
+    fn apply(rows: &mut impl Rows, changes: &Self::Change) -> Result<(), ApplyError> {
+        changes.iter().try_for_each(|change| apply(rows, change).map(drop))
+    }
+
+    fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+        executions(rows, self).iter().flat_map(|(_, run)| run.iter().flat_map(waking)).collect()
+    }
+
+    fn remove(&self, rows: &mut impl Rows) {
+        for (key, run) in executions(rows, self) {
+            if let Some(run) = run {
+                let _ = rows.attempt(|rows| guarded(|| delete(rows, Some(&run), &run)));
+            }
+            rows.delete(key);
+        }
+        let (from, to) = rows::histories_of(self);
+        rows.delete_range(from, to);
+        rows.delete(current_key(self));
+    }
+}
+
+/// The runs of a workflow by the keys of their rows, each with its state if that is readable.
+fn executions(rows: &impl Rows, workflow: &WorkflowKey) -> Vec<(Vec<u8>, Option<Execution>)> {
+    let from = rows::executions_start(workflow);
+    let found = rows.scan(from.clone(), rows::end_of(&from));
+    found.into_iter().map(|(key, bytes)| (key, Execution::decode(&bytes).ok())).collect()
+}

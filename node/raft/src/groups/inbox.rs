@@ -1,0 +1,94 @@
+//! Messages of other nodes, on their way to the groups.
+
+use everlog_proto::cluster as proto;
+use everlog_proto::cluster::raft_message::Body;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use tonic::{Status, Streaming};
+
+use super::recovery::Trust;
+use super::{Group, Groups, compare, observer, snapshot, wire};
+use crate::transport::Inbox;
+
+impl Inbox for Groups {
+    fn handle(&self, from: u64, group: u64, body: Body) -> BoxFuture<'static, Body> {
+        if self.is_closed() {
+            return futures::future::ready(Body::Rejected("the node has stopped".to_owned())).boxed();
+        }
+        let Ok(group) = self.get(group) else {
+            let why = format!("group {group} does not exist here");
+            return futures::future::ready(Body::Rejected(why)).boxed();
+        };
+        let mut answer = handle(from, group.clone(), body).boxed();
+        // The first step of the future puts the message in the group's line. It is taken here, before
+        // the next message of the same stream is looked at, whatever is left of the task's budget.
+        match tokio::task::coop::unconstrained(&mut answer).now_or_never() {
+            Some(done) => futures::future::ready(done).boxed(),
+            None => answer,
+        }
+    }
+
+    fn snapshot(
+        &self,
+        from: u64,
+        chunks: Streaming<proto::SnapshotChunk>,
+    ) -> BoxStream<'static, Result<proto::SnapshotReply, Status>> {
+        snapshot::receive(from, self.clone(), chunks)
+    }
+
+    fn span_hashes(&self, request: &proto::SpanHashesRequest) -> proto::SpanHashesReply {
+        compare::span_hashes(self, request)
+    }
+}
+
+async fn handle(from: u64, group: Group, body: Body) -> Body {
+    match answer(from, &group, body).await {
+        Ok(answer) => answer,
+        Err(why) => Body::Rejected(why),
+    }
+}
+
+/// Why a member that is recovering rejects a message.
+pub(super) const RECOVERING: &str = "this node is recovering, and does not know yet what it has promised";
+
+async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
+    let (raft, trust) = (group.raft(), group.trust());
+    let malformed = |error: wire::Error| error.to_string();
+    let stopped = |error: &dyn std::fmt::Display| format!("the group has stopped: {error}");
+    match body {
+        // An observer acknowledges nothing, and needs its notices to learn whom it has to ask.
+        Body::Notice(_) if trust == Trust::None && !group.is_observer() => Err(RECOVERING.to_owned()),
+        Body::Append(_) if trust == Trust::None => Err(RECOVERING.to_owned()),
+        Body::Transfer(_) if trust != Trust::Full => Err(RECOVERING.to_owned()),
+        Body::Append(append) => {
+            let request = wire::append_back(append).map_err(malformed)?;
+            group.renew_lease(&request.vote);
+            observer::append(group, request).await.map(wire::append_reply)
+        }
+        Body::Notice(notice) => observer::hear(group, notice).await,
+        Body::Vote(vote) => {
+            let pre_vote = vote.pre_vote;
+            let request = wire::vote_request_back(vote).map_err(malformed)?;
+            let may_elect = trust.may_elect(request.last_log_id.as_ref());
+            // A member without a vote still reports its own, so that an outdated candidate gives up.
+            let is_without_effect = pre_vote || !may_elect;
+            let reply =
+                if is_without_effect { raft.pre_vote(request).await } else { raft.vote(request).await };
+            let mut reply = reply.map_err(|error| stopped(&error))?;
+            reply.vote_granted &= may_elect && !(pre_vote && group.has_lease());
+            Ok(wire::vote_reply(reply))
+        }
+        Body::Transfer(transfer) => {
+            let request = wire::transfer_back(transfer).map_err(malformed)?;
+            let reply = raft.handle_transfer_leader(request).await.map_err(|error| stopped(&error))?;
+            Ok(wire::transfer_reply(reply))
+        }
+        Body::AppendReply(_)
+        | Body::VoteReply(_)
+        | Body::TransferReply(_)
+        | Body::Rejected(_)
+        | Body::Internal(_)
+        | Body::Probe(_) => Err(format!("node {from} sent an answer where a request belongs")),
+    }
+}

@@ -1,0 +1,146 @@
+//! A node that is no member of a group is its *observer*: it knows the leader and the members, and has no rows.
+//!
+//! The voters send it notices. It takes the leader's vote as a heartbeat, and new members as a snapshot without rows.
+//! So a former replica gives its room back and still knows how far the log had come. It keeps every promise of Raft,
+//! also towards a node that has slept through the change and asks it for its vote.
+//!
+//! An observer that becomes a member again says of all entries that they do not fit, until it is sent a whole snapshot.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use everlog_proto::cluster::{Notice, raft_message::Body};
+use everlog_raft_store::SnapshotData;
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
+
+use super::{C, Group, Groups, recovery::Trust, wire};
+use crate::transport::{Lane, Peers};
+
+const NOTICE_EVERY: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A leader that has not heard its quorum for so long says so, and its observers are not ready.
+const QUORUM_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// Sends the notices for ever. Group 0 has no observers.
+pub async fn inform_observers(groups: &Groups, peers: &Peers) {
+    join_all(groups.iter().skip(1).map(|group| inform(group, groups, peers))).await;
+    // There may be no other group.
+    std::future::pending().await
+}
+
+/// Followers send them too: an observer may not hear the leader, and reach it through them.
+async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
+    let (mut leadership, mut answers) = (group.leadership(), FuturesUnordered::new());
+    let mut due = tokio::time::interval(NOTICE_EVERY);
+    due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = due.tick() => {}
+            Ok(()) = leadership.changed() => {}
+            Some(answer) = answers.next() => {
+                if let Ok(Body::AppendReply(reply)) = answer
+                    && let Ok(AppendEntriesResponse::HigherVote(higher)) = wire::append_reply_back(reply)
+                    && !higher.committed
+                    && group.leadership().borrow().is_me
+                {
+                    // The observer has promised to reject this term, so only a later one reaches it.
+                    let last = group.raft().data_metrics().borrow_watched().last_log;
+                    group.promise(higher, last).await;
+                }
+                continue;
+            }
+        }
+        let members = group.membership();
+        let observers: Vec<u64> = groups.members().into_keys().filter(|node| !members.has(*node)).collect();
+        if observers.is_empty() || !members.voters.contains(&peers.identity().node_id) {
+            continue;
+        }
+        let position = groups.store().position(group.id());
+        let has_quorum =
+            members.voters.len() == 1 || group.quorum_age().is_some_and(|age| age <= QUORUM_AGE_MAX);
+        let notice = Notice { header: wire::snapshot_header(&group.vote(), &position).ok(), has_quorum };
+        for link in observers.into_iter().flat_map(|node| peers.link(node)) {
+            answers.push(link.request(
+                Lane::Control,
+                group.id(),
+                Body::Notice(notice.clone()),
+                ANSWER_TIMEOUT,
+            ));
+        }
+    }
+}
+
+/// Takes a notice. It may be old: then this node may be a member again.
+pub(super) async fn hear(group: &Group, notice: Notice) -> Result<Body, String> {
+    let (vote, position) = wire::snapshot_header_back(notice.header).map_err(|error| error.to_string())?;
+    let is_of_leader =
+        vote.committed && position.last_log_id.is_some_and(|last| last.leader_id <= vote.leader_id);
+    if !is_of_leader || wire::vote_node(&vote) == group.me() || !excludes_me(group, &position) {
+        return Err("the notice is out of date".to_owned());
+    }
+    if vote != group.vote()
+        && let rejection @ AppendEntriesResponse::HigherVote(_) = heartbeat(group, vote, None).await?
+    {
+        return Ok(wire::append_reply(rejection));
+    }
+    if notice.has_quorum {
+        group.noticed();
+    }
+    let are_new = position.last_membership.log_id()
+        > group.raft().metrics().borrow_watched().membership_config.log_id();
+    if are_new || !group.is_observer() || group.trust() != Trust::Full {
+        tokio::spawn(release(group.clone(), vote, position));
+    }
+    Ok(wire::append_reply(AppendEntriesResponse::Success))
+}
+
+/// Whether the group is without this node at that position, and this node knows of no later members.
+fn excludes_me(group: &Group, position: &SnapshotMetaOf<C>) -> bool {
+    position.last_membership.membership().get_node(&group.me()).is_none()
+        && *group.raft().metrics().borrow_watched().membership_config.log_id() <= position.last_log_id
+}
+
+/// Gives up the rows, unless a leader has sent entries since that position: then this node is being filled.
+async fn release(group: Group, vote: VoteOf<C>, meta: SnapshotMetaOf<C>) {
+    let Ok(mut told_committed) = group.rows_lock().try_write() else { return };
+    let is_later = meta.last_log_id.is_some_and(|last| last.index > *told_committed.get_mut());
+    // The heartbeat cuts off a tail that does not fit. The snapshot would cut deeper than the library allows itself.
+    if is_later && excludes_me(&group, &meta) && heartbeat(&group, vote, meta.last_log_id).await.is_ok() {
+        let snapshot = SnapshotOf::<C, SnapshotData> { meta, snapshot: SnapshotData::hollow() };
+        // It fails only if the group has stopped, which ends the node.
+        let _ = group.raft().install_full_snapshot(vote, snapshot).await;
+    }
+}
+
+/// Hands entries to a group, unless it has no rows to apply them to.
+pub(super) async fn append(
+    group: &Group,
+    request: AppendEntriesRequest<C>,
+) -> Result<AppendEntriesResponse<C>, String> {
+    let told_committed = group.rows_lock().try_read().map_err(|_| "the rows are being given up")?;
+    if !group.is_observer() {
+        told_committed.fetch_max(request.leader_commit.map_or(0, |it| it.index), Ordering::Relaxed);
+        return group.raft().append_entries(request).await.map_err(|error| error.to_string());
+    }
+    group.noticed();
+    match heartbeat(group, request.vote, None).await? {
+        AppendEntriesResponse::Success if request.prev_log_id.is_some() => {
+            Ok(AppendEntriesResponse::Conflict)
+        }
+        AppendEntriesResponse::Success if !request.entries.is_empty() => {
+            Err("this node needs a snapshot".to_owned())
+        }
+        answer => Ok(answer),
+    }
+}
+
+async fn heartbeat(
+    group: &Group,
+    vote: VoteOf<C>,
+    prev_log_id: Option<LogIdOf<C>>,
+) -> Result<AppendEntriesResponse<C>, String> {
+    let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+    group.raft().append_entries(request).await.map_err(|error| error.to_string())
+}

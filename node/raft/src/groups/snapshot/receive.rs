@@ -1,0 +1,200 @@
+//! The side of the member that is filled.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
+use everlog_raft_store::{SnapshotData, SnapshotWriter};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Status, Streaming};
+
+use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Transfers, lock};
+use crate::groups::inbox::RECOVERING;
+use crate::groups::recovery::Trust;
+use crate::groups::{C, Group, Groups, wire};
+
+/// Snapshots that a node receives at once.
+const RECEIVING_MAX: usize = 2;
+/// A complete snapshot waits so long for its group to have a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+const LEADER_LOOK_EVERY: Duration = Duration::from_millis(50);
+
+type Replies = mpsc::UnboundedSender<Result<SnapshotReply, Status>>;
+
+/// Answers an offer, and receives the snapshot if it is accepted. A complete one is installed even if its sender has
+/// gone.
+pub(in crate::groups) fn receive(
+    from: u64,
+    groups: Groups,
+    chunks: Streaming<SnapshotChunk>,
+) -> BoxStream<'static, Result<SnapshotReply, Status>> {
+    let (replies, outbound) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let last = run(from, &groups, chunks, &replies).await;
+        let _ = replies.send(last);
+    });
+    UnboundedReceiverStream::new(outbound).boxed()
+}
+
+/// Returns the last reply.
+async fn run(
+    from: u64,
+    groups: &Groups,
+    mut chunks: Streaming<SnapshotChunk>,
+    replies: &Replies,
+) -> Result<SnapshotReply, Status> {
+    let offer = next(&mut chunks).await?.and_then(|chunk| chunk.offer);
+    let offer = offer.ok_or_else(|| Status::invalid_argument("the snapshot has no offer"))?;
+    let group = groups.get(offer.group).map_err(|error| Status::not_found(error.to_string()))?;
+    if group.trust() == Trust::None {
+        return Err(Status::unavailable(RECOVERING));
+    }
+    let (slot, writer) = match accept(groups, offer).await {
+        Ok(accepted) => accepted,
+        Err(rejection) => {
+            let receiving = lock(&groups.transfers.receiving).get(&group.id()).copied().flatten();
+            return Ok(SnapshotReply { rejection, receiving, ..position(groups, group).await? });
+        }
+    };
+    let _ = replies.send(Ok(position(groups, group).await?));
+
+    let mut header = None;
+    while header.is_none() {
+        header = next(&mut chunks).await?.ok_or_else(|| Status::cancelled("the offer was withdrawn"))?.header;
+    }
+    let malformed = |error: wire::Error| Status::invalid_argument(error.to_string());
+    let (vote, meta) = wire::snapshot_header_back(header).map_err(malformed)?;
+    let index = meta.last_log_id.map(|last| last.index);
+    lock(&slot.transfers.receiving).insert(group.id(), index);
+    let snapshot = write(chunks, writer).await?;
+    tracing::info!(group = group.id(), from, index, "snapshot received");
+    install(group, vote, SnapshotOf::<C, SnapshotData> { meta, snapshot }).await?;
+    position(groups, group).await
+}
+
+/// A group's place among the snapshots that are being received, until this is dropped.
+struct Slot {
+    transfers: Arc<Transfers>,
+    group: u64,
+}
+
+impl Slot {
+    fn take(transfers: &Arc<Transfers>, group: u64) -> Option<Slot> {
+        let mut receiving = lock(&transfers.receiving);
+        (receiving.len() < RECEIVING_MAX && !receiving.contains_key(&group)).then(|| {
+            receiving.insert(group, None);
+            Slot { transfers: transfers.clone(), group }
+        })
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        lock(&self.transfers.receiving).remove(&self.group);
+    }
+}
+
+/// Accepts an offer, or says why not.
+async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(Slot, SnapshotWriter), String> {
+    if offer.is_probe {
+        return Err("nothing was offered".to_owned());
+    }
+    let slot = Slot::take(&groups.transfers, offer.group).ok_or("it is receiving other snapshots")?;
+    let store = groups.store.clone();
+    let writer = spawn_blocking(move || store.receive_snapshot(offer.bytes)).await;
+    Ok((slot, writer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?))
+}
+
+/// The last entry that the group has applied, once that is durable: in the log, or as an installed snapshot.
+async fn position(groups: &Groups, group: &Group) -> Result<SnapshotReply, Status> {
+    let applied = groups.store().position(group.id()).last_log_id.filter(|_| !group.is_observer());
+    groups.sync_log().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok(SnapshotReply { position: applied.as_ref().map(wire::log_id), ..SnapshotReply::default() })
+}
+
+/// Writes the chunks on a thread that may block.
+async fn write(
+    mut chunks: Streaming<SnapshotChunk>,
+    mut writer: SnapshotWriter,
+) -> Result<SnapshotData, Status> {
+    let (queue, mut received) = mpsc::channel::<Bytes>(CHUNKS_AHEAD);
+    let writing = spawn_blocking(move || {
+        while let Some(data) = received.blocking_recv() {
+            writer.write(&data)?;
+        }
+        writer.finish()
+    });
+    // However the stream ends, the writer knows whether the snapshot is complete.
+    while let Ok(Some(SnapshotChunk { data, .. })) = next(&mut chunks).await {
+        if !data.is_empty() && queue.send(data).await.is_err() {
+            break;
+        }
+    }
+    drop(queue);
+    let written = writing.await.map_err(|error| Status::internal(error.to_string()))?;
+    written.map_err(|error| Status::aborted(format!("cannot store the snapshot: {error}")))
+}
+
+/// Installs a snapshot under the vote of the latest leader: its sender, or a successor.
+async fn install(
+    group: &Group,
+    sent: VoteOf<C>,
+    snapshot: SnapshotOf<C, SnapshotData>,
+) -> Result<(), Status> {
+    let (last, began) = (snapshot.meta.last_log_id, Instant::now());
+    while began.elapsed() < LEADER_TIMEOUT {
+        if group.trust() == Trust::None {
+            return Err(Status::unavailable(RECOVERING));
+        }
+        let vote = std::cmp::max_by_key(sent, group.vote(), wire::vote_order);
+        let logged = group.raft().data_metrics().borrow_watched().last_log;
+        let is_sent_by_successor =
+            vote != sent && logged >= last && logged.is_some_and(|logged| logged.leader_id == vote.leader_id);
+        if is_sent_by_successor && !group.is_observer() {
+            return Ok(());
+        }
+        // The sender may have applied entries of a successor that this node does not know yet.
+        let is_leader = vote.committed && last.is_some_and(|last| last.leader_id <= vote.leader_id);
+        if is_leader && wire::vote_node(&vote) != group.me() {
+            let _rows_stay = group.rows_lock().read().await;
+            let reply = group.raft().install_full_snapshot(vote, snapshot.clone()).await;
+            let reply =
+                reply.map_err(|error| Status::unavailable(format!("the group has stopped: {error}")))?;
+            if reply.vote == vote {
+                return Ok(());
+            }
+        }
+        tokio::time::sleep(LEADER_LOOK_EVERY).await;
+    }
+    Err(Status::unavailable("cannot install the snapshot: the group has no leader"))
+}
+
+async fn next(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<SnapshotChunk>, Status> {
+    tokio::time::timeout(CHUNK_TIMEOUT, chunks.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("the sender of the snapshot is silent"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_receives_two_snapshots_at_once_and_one_of_each_group() {
+        let transfers = Arc::new(Transfers::new(1));
+        let first = Slot::take(&transfers, 1);
+        assert!(first.is_some() && Slot::take(&transfers, 1).is_none());
+        let second = Slot::take(&transfers, 2);
+        assert!(second.is_some() && Slot::take(&transfers, 3).is_none());
+        drop(first);
+        assert!(Slot::take(&transfers, 3).is_some());
+    }
+}

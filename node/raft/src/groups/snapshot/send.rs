@@ -1,0 +1,286 @@
+//! The leader's side of a snapshot.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
+use futures::Stream;
+use openraft::RaftLogReader as _;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::storage::RaftLogStorage as _;
+use openraft::type_config::alias::{LogIdOf, VoteOf};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::{Request, Streaming};
+
+use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Transfers};
+use crate::groups::network::Connection;
+use crate::groups::{C, wire};
+use crate::transport::Lane;
+
+/// A sender that has no chunk yet says so at this interval.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
+/// A group that waits for its turn asks for the member's position at this interval.
+const PROBE_EVERY: Duration = Duration::from_secs(2);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The receiver may have to wait for a checkpoint, and for the end of an election.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Exponential back-off: short after a rejected offer, which costs nothing, and long after a failed transfer.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_REJECTED_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_FAILED_MAX: Duration = Duration::from_secs(60);
+/// Short waits are normal.
+const WARN_AFTER: Duration = Duration::from_secs(30);
+
+/// Brings a member at least as far as `wanted`, however many attempts that takes. Returns the member's vote: `vote`
+/// if it has acknowledged that, or a higher one.
+pub(in crate::groups) async fn fill(
+    connection: &mut Connection,
+    vote: VoteOf<C>,
+    wanted: Option<LogIdOf<C>>,
+    bytes: u64,
+) -> VoteOf<C> {
+    let (group, target) = (connection.group, connection.target);
+    let mut filling = Filling { connection, vote, wanted, bytes, failed: BACKOFF_MIN };
+    let (mut rejected, began, mut is_logged) = (BACKOFF_MIN, Instant::now(), false);
+    loop {
+        match filling.attempt().await {
+            Ok(Some(vote)) => return vote,
+            Ok(None) => {}
+            Err(error) => {
+                // A member that is down is in the log already.
+                if !is_logged && began.elapsed() >= WARN_AFTER && filling.is_connected() {
+                    let why = format!("{error:#}");
+                    tracing::warn!(group, target, why, "a member that is behind waits for a snapshot");
+                    is_logged = true;
+                }
+                sleep(rejected).await;
+                rejected = (2 * rejected).min(BACKOFF_REJECTED_MAX);
+            }
+        }
+    }
+}
+
+struct Filling<'a> {
+    connection: &'a mut Connection,
+    vote: VoteOf<C>,
+    wanted: Option<LogIdOf<C>>,
+    /// The snapshot's size as far as it is known.
+    bytes: u64,
+    /// The pause after the next failed transfer.
+    failed: Duration,
+}
+
+impl Filling<'_> {
+    fn is_connected(&self) -> bool {
+        self.connection.peers.up_for(self.connection.target, Duration::ZERO)
+    }
+
+    /// Makes one offer and acts on the reply. Returns the member's vote if the filling has ended.
+    async fn attempt(&mut self) -> anyhow::Result<Option<VoteOf<C>>> {
+        ensure!(self.is_connected(), "it is not connected");
+        let (group, target) = (self.connection.group, self.connection.target);
+        let transfers = self.connection.transfers.clone();
+        let permit =
+            timeout(PROBE_EVERY, transfers.sending.clone().acquire_owned()).await.ok().transpose()?;
+        let offer = SnapshotOffer { group, bytes: self.bytes, is_probe: permit.is_none() };
+        let (mut transfer, reply) = timeout(OFFER_TIMEOUT, Transfer::offer(self.connection, offer)).await??;
+        if let Some(position) = self.reached_by_log(&reply).await? {
+            drop((permit, transfer));
+            return self.send_entries(position).await.map(Some);
+        }
+        if let Some(index) = reply.receiving {
+            transfers.retain(group, target, index);
+        }
+        let Some(permit) = permit else { return Ok(None) };
+        ensure!(reply.rejection.is_empty(), "{}", reply.rejection);
+        // A task of its own is not cancelled with the leadership.
+        let vote = self.vote;
+        let sending = tokio::spawn(async move {
+            let _permit = permit;
+            (transfer.run(vote).await, transfer.bytes)
+        });
+        let (outcome, bytes) = sending.await?;
+        // A member whose disk was too small rejects the next offer.
+        self.bytes = self.bytes.max(bytes);
+        let error = match outcome {
+            Ok(reply) => match self.reached_by_log(&reply).await? {
+                Some(position) => return self.send_entries(position).await.map(Some),
+                None => anyhow::anyhow!("the member has not installed it"),
+            },
+            Err(error) => error,
+        };
+        tracing::warn!(
+            group,
+            target,
+            why = format!("{error:#}"),
+            "a snapshot failed, and will be sent again"
+        );
+        sleep(self.failed).await;
+        self.failed = (4 * self.failed).min(BACKOFF_FAILED_MAX);
+        Ok(None)
+    }
+
+    /// The member's position, if the log has all that it lacks.
+    async fn reached_by_log(&mut self, reply: &SnapshotReply) -> io::Result<Option<LogIdOf<C>>> {
+        let Some(position) = reply.position.map(wire::log_id_back) else { return Ok(None) };
+        // The log must have that very entry, or begin right after it.
+        let log = &mut self.connection.log;
+        let own = log.try_get_log_entries(position.index..=position.index).await?.pop();
+        let own = own.map(|entry| entry.log_id).or(log.get_log_state().await?.last_purged_log_id);
+        let is_reached = Some(position) >= self.wanted || own == Some(position);
+        Ok(is_reached.then_some(position))
+    }
+
+    /// Sends the entries between the member's position and the wanted one; if there are none, a heartbeat. All of
+    /// them are committed.
+    async fn send_entries(&mut self, position: LogIdOf<C>) -> anyhow::Result<VoteOf<C>> {
+        let (connection, end) = (&mut *self.connection, self.wanted.map_or(0, |wanted| wanted.index + 1));
+        let mut previous = Some(position).min(self.wanted);
+        loop {
+            let next = previous.map_or(0, |previous| previous.index + 1);
+            connection.transfers.retain(connection.group, connection.target, position.index);
+            let entries = connection.log.limited_get_log_entries(next, end).await?;
+            ensure!(
+                entries.first().map_or(end, |entry| entry.log_id.index) == next,
+                "entry {next} is purged"
+            );
+            let last = entries.last().map(|entry| entry.log_id).or(previous);
+            let request =
+                AppendEntriesRequest { vote: self.vote, prev_log_id: previous, entries, leader_commit: last };
+            match connection.append(Lane::Entries, request, CHUNK_TIMEOUT).await? {
+                AppendEntriesResponse::Success if last == self.wanted => return Ok(self.vote),
+                AppendEntriesResponse::Success => previous = last,
+                AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
+                _ => bail!("it does not take entry {next}"),
+            }
+        }
+    }
+}
+
+/// One call: an offer, and the snapshot if that is accepted.
+struct Transfer {
+    group: u64,
+    target: u64,
+    transfers: Arc<Transfers>,
+    chunks: Option<mpsc::Sender<SnapshotChunk>>,
+    replies: Streaming<SnapshotReply>,
+    /// Sent so far.
+    bytes: u64,
+}
+
+impl Transfer {
+    async fn offer(connection: &Connection, offer: SnapshotOffer) -> anyhow::Result<(Self, SnapshotReply)> {
+        let Connection { group, target, peers, transfers, .. } = connection;
+        let (chunks, outbound) = mpsc::channel(1);
+        chunks.send(SnapshotChunk { offer: Some(offer), ..SnapshotChunk::default() }).await?;
+        let mut request = Request::new(kept_alive(outbound));
+        peers.address(&mut request, *target)?;
+        let mut replies = peers.snapshot_client(*target)?.snapshot(request).await?.into_inner();
+        let reply = replies.message().await?.context("the offer got no reply")?;
+        let (transfers, chunks) = (transfers.clone(), Some(chunks));
+        Ok((Self { group: *group, target: *target, transfers, chunks, replies, bytes: 0 }, reply))
+    }
+
+    /// Streams the group's current rows, and waits until they are installed.
+    async fn run(&mut self, vote: VoteOf<C>) -> anyhow::Result<SnapshotReply> {
+        let sent = self.stream(vote).await;
+        // Without its last chunk the receiver discards the snapshot. If it has failed first, it knows the reason.
+        let reply = timeout(INSTALL_TIMEOUT, self.replies.message());
+        match sent {
+            Ok(()) => reply.await??.context("the snapshot got no reply"),
+            Err(error) if error.is::<mpsc::error::SendError<SnapshotChunk>>() => {
+                Err(reply.await?.err().map_or(error, Into::into))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn stream(&mut self, vote: VoteOf<C>) -> anyhow::Result<()> {
+        let chunks = self.chunks.take().context("the transfer has ended")?;
+        let group = self.transfers.group(self.group).context("the group has stopped")?;
+        let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
+        let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+        self.transfers.retain(self.group, self.target, index);
+        let header = Some(wire::snapshot_header(&vote, &snapshot.meta)?);
+        timeout(CHUNK_TIMEOUT, chunks.send(SnapshotChunk { header, ..SnapshotChunk::default() })).await??;
+
+        let (queue, mut read) = mpsc::channel(CHUNKS_AHEAD);
+        let reading = tokio::task::spawn_blocking(move || {
+            snapshot.snapshot.stream(|data| queue.blocking_send(data).map_err(io::Error::other))
+        });
+        let mut pace = Pace::new(self.transfers.bytes_per_second);
+        while let Some(data) = read.recv().await {
+            self.transfers.retain(self.group, self.target, index);
+            self.bytes += data.len() as u64;
+            pace.wait(data.len()).await;
+            timeout(CHUNK_TIMEOUT, chunks.send(SnapshotChunk { data, ..SnapshotChunk::default() })).await??;
+        }
+        reading.await?.context("the snapshot cannot be read")
+    }
+}
+
+/// A rate limit: a leaky bucket that makes up for short delays only.
+struct Pace {
+    bytes_per_second: u64,
+    due: Instant,
+}
+
+impl Pace {
+    const BURST: Duration = Duration::from_millis(100);
+
+    fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second, due: Instant::now() }
+    }
+
+    async fn wait(&mut self, bytes: usize) {
+        let behind = self.due.elapsed().saturating_sub(Self::BURST);
+        self.due += behind + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        sleep_until(self.due).await;
+    }
+}
+
+/// The chunks, and empty ones in their pauses: a reader may pass over many deleted rows.
+fn kept_alive(chunks: mpsc::Receiver<SnapshotChunk>) -> impl Stream<Item = SnapshotChunk> + Send {
+    futures::stream::unfold(chunks, |mut chunks| async move {
+        let chunk = match timeout(KEEP_ALIVE_EVERY, chunks.recv()).await {
+            Ok(chunk) => chunk?,
+            Err(_) => SnapshotChunk::default(),
+        };
+        Some((chunk, chunks))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_that_reads_for_long_is_not_silent() {
+        let (queue, chunks) = mpsc::channel(1);
+        tokio::spawn(async move {
+            sleep(10 * CHUNK_TIMEOUT).await;
+            queue.send(SnapshotChunk { data: "rows".into(), ..Default::default() }).await.expect("open");
+        });
+        let (mut sent, mut file) = (Box::pin(kept_alive(chunks)), Vec::new());
+        while let Some(chunk) = timeout(CHUNK_TIMEOUT, sent.next()).await.expect("a sign of life") {
+            file.extend(chunk.data);
+        }
+        assert_eq!(file, b"rows");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_rate_holds_also_after_a_pause() {
+        let mut pace = Pace::new(1_000);
+        sleep(Duration::from_secs(60)).await;
+        let began = Instant::now();
+        for _ in 0..21 {
+            pace.wait(500).await;
+        }
+        assert_eq!(began.elapsed().as_secs(), 10);
+    }
+}

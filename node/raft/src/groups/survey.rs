@@ -1,0 +1,285 @@
+//! A survey of the other members, and the check of the premise on which [recovery](super::recovery) rests.
+//!
+//! A member is a *witness* for a shard if it has certainly kept its vote and its log there, or if its copy was
+//! accepted. Every committed entry was on a quorum of the shard's voters. So it is on a witness, unless the voters that
+//! are no witnesses are themselves a quorum. Then the shard is *at risk*, and no answer proves anything.
+//!
+//! The voters that count are those in the most advanced log, both sets of a joint consensus. A later configuration
+//! could not have been committed without a quorum of them, so a witness would know it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use everlog_proto::cluster::{GroupStatus, StatusReply, loss::Kind};
+
+use crate::data_dir::{DataDir, position};
+use crate::transport::{Peers, Source};
+
+/// The answers of the other nodes at one moment. The node that asks is never a witness.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    me: u64,
+    shards: u64,
+    /// This node's own view of each shard, if it has any.
+    own: Vec<GroupStatus>,
+    /// The other voters by configuration and data directory, for shards of which nobody knows more.
+    remembered: BTreeSet<u64>,
+    removed: BTreeSet<u64>,
+    answers: BTreeMap<u64, StatusReply>,
+}
+
+/// The reason why a node cannot rely on the others yet.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error(
+        "waiting for the vote and log position of nodes {0:?}. Start them. If they are gone for good, use `everlog \
+         cluster remove` if the others are a quorum without this node, and else `everlog cluster recover`"
+    )]
+    Silent(BTreeSet<u64>),
+    #[error(
+        "nodes {nodes:?} may have lost state and are a quorum of shards {shards:?}, so acknowledged writes may be \
+         missing. Put their original data directories back. If those are gone, see `everlog cluster recover --help`"
+    )]
+    AtRisk { nodes: BTreeSet<u64>, shards: Vec<u64> },
+    #[error(
+        "no other node has an undamaged and current copy of shards {0:?}; see `everlog cluster recover --help`"
+    )]
+    NoGoodCopy(Vec<u64>),
+}
+
+impl Survey {
+    /// Asks all known nodes. Voters that their answers name become known, for the next survey.
+    pub async fn take(dir: &DataDir, peers: &Peers, remembered: &[u64], own: Vec<GroupStatus>) -> Survey {
+        let answers = peers.statuses().await;
+        let mut removed = dir.removed();
+        removed.extend(answers.values().flat_map(|status| &status.removed));
+        let survey = Survey {
+            me: peers.identity().node_id,
+            shards: dir.shards(),
+            own,
+            remembered: remembered.iter().copied().collect(),
+            removed,
+            answers,
+        };
+        let voters = survey.all_other_voters();
+        let members = survey.answers.values().flat_map(|status| &status.members);
+        for member in members.filter(|member| voters.contains(&member.node_id)) {
+            // A node without an address stays silent, and the operator is told of that.
+            let _ = peers.learn(member.node_id, &member.peer_address, Source::Hearsay);
+        }
+        survey
+    }
+
+    pub fn answers(&self) -> &BTreeMap<u64, StatusReply> {
+        &self.answers
+    }
+
+    /// Drops answers, as if those nodes had been silent.
+    pub(super) fn retain(&mut self, counts: impl Fn(&StatusReply) -> bool) {
+        self.answers.retain(|_, status| counts(status));
+    }
+
+    /// Each node's view of a shard, this node's too.
+    pub(super) fn views(&self, shard: u64) -> impl Iterator<Item = (u64, &GroupStatus)> {
+        let groups = self.answers.iter().map(|(node, status)| (*node, &status.groups));
+        let groups = groups.chain([(self.me, &self.own)]);
+        groups.filter_map(move |(node, groups)| Some((node, groups.get(shard as usize)?)))
+    }
+
+    /// The other nodes that anybody takes for voters of any shard, unless they have left for ever.
+    pub(super) fn all_other_voters(&self) -> BTreeSet<u64> {
+        let mut all = BTreeSet::new();
+        for shard in 0..self.shards {
+            let voters: Vec<u64> = self.views(shard).flat_map(|(_, view)| view.voters.clone()).collect();
+            if self.answers.is_empty() || voters.is_empty() {
+                all.extend(&self.remembered);
+            }
+            all.extend(voters);
+        }
+        all.retain(|node| *node != self.me && !self.removed.contains(node));
+        all
+    }
+
+    /// The view of the node with the most advanced log.
+    pub(super) fn latest(&self, shard: u64) -> Option<&GroupStatus> {
+        let views = self.views(shard).map(|(_, view)| view).filter(|view| !view.configurations.is_empty());
+        views.max_by_key(|view| position(view))
+    }
+
+    fn is_witness(&self, node: u64, shard: u64) -> bool {
+        self.answers.get(&node).is_some_and(|status| {
+            status.loss.as_ref().is_some_and(|loss| loss.accepted)
+                || status.groups.get(shard as usize).is_some_and(|view| view.intact)
+        })
+    }
+
+    /// Fails unless all other voters have answered.
+    pub(super) fn check_complete(&self) -> Result<(), Obstacle> {
+        let mut silent = self.all_other_voters();
+        silent.retain(|node| !self.answers.contains_key(node));
+        if silent.is_empty() { Ok(()) } else { Err(Obstacle::Silent(silent)) }
+    }
+
+    /// The premise of recovery: all other voters have answered, and no shard is at risk.
+    pub(super) fn check_premise(&self) -> Result<(), Obstacle> {
+        self.check_complete()?;
+        let (mut nodes, mut shards) = (BTreeSet::from([self.me]), Vec::new());
+        for shard in 0..self.shards {
+            let doubtful = |voters: &[u64]| -> Vec<u64> {
+                voters.iter().copied().filter(|node| !self.is_witness(*node, shard)).collect()
+            };
+            match self.latest(shard) {
+                Some(view)
+                    if view
+                        .configurations
+                        .iter()
+                        .all(|it| 2 * doubtful(&it.voters).len() <= it.voters.len()) =>
+                {
+                    continue;
+                }
+                Some(view) => nodes.extend(doubtful(&view.voters)),
+                None => nodes.extend(self.answers.keys()),
+            }
+            shards.push(shard);
+        }
+        if shards.is_empty() { Ok(()) } else { Err(Obstacle::AtRisk { nodes, shards }) }
+    }
+
+    /// Fails unless this node can give up all its data: it could recover, and each shard has an undamaged and current
+    /// witness to refill it from.
+    pub fn check_replaceable(&self) -> Result<(), Obstacle> {
+        self.check_premise()?;
+        let has_good_copy = |shard: &u64| {
+            let mut voters = self.latest(*shard).into_iter().flat_map(|view| &view.voters);
+            let committed = self.views(*shard).map(|(_, view)| view.commit_index).max().unwrap_or_default();
+            voters.any(|node| {
+                self.is_witness(*node, *shard)
+                    && self.answers[node].damage.is_empty()
+                    && self.has_reached(*node, *shard, committed)
+            })
+        };
+        let lacking: Vec<u64> = (0..self.shards).filter(|shard| !has_good_copy(shard)).collect();
+        if lacking.is_empty() { Ok(()) } else { Err(Obstacle::NoGoodCopy(lacking)) }
+    }
+
+    /// Whether this node can give up its data and no shard stops meanwhile: all other voters have what it has
+    /// committed.
+    pub fn is_redundant(&self) -> bool {
+        let others_have = |(shard, own): (u64, &GroupStatus)| {
+            let mut voters = self.latest(shard).into_iter().flat_map(|view| &view.voters);
+            voters.all(|node| *node == self.me || self.has_reached(*node, shard, own.commit_index))
+        };
+        self.check_replaceable().is_ok() && (0..).zip(&self.own).all(others_have)
+    }
+
+    fn has_reached(&self, node: u64, shard: u64, index: u64) -> bool {
+        self.views(shard).any(|(of, view)| of == node && position(view).2 >= index)
+    }
+
+    /// All other members, as far as anybody knows.
+    pub(super) fn others(&self) -> BTreeSet<u64> {
+        &self.all_other_voters() | &(&self.remembered - &self.removed)
+    }
+
+    /// Whether every other member says that its directory is a copy.
+    pub(super) fn are_all_copies(&self) -> bool {
+        let kind = |node: &u64| Some(self.answers.get(node)?.loss.as_ref()?.kind());
+        self.others().iter().all(|node| kind(node) == Some(Kind::Copied))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_proto::cluster::{Configuration, LogId, Loss};
+
+    use super::*;
+
+    fn view(index: u64, configurations: &[&[u64]], intact: bool) -> GroupStatus {
+        GroupStatus {
+            voters: configurations.concat(),
+            configurations: configurations.iter().map(|it| Configuration { voters: it.to_vec() }).collect(),
+            last_log_id: Some(LogId { term: 1, node: 1, index }),
+            intact,
+            ..GroupStatus::default()
+        }
+    }
+
+    fn node(view: GroupStatus) -> StatusReply {
+        StatusReply { groups: vec![view], ..StatusReply::default() }
+    }
+
+    fn empty() -> StatusReply {
+        node(GroupStatus::default())
+    }
+
+    /// As node 1 sees it, which is empty.
+    fn survey<const N: usize>(answers: [(u64, StatusReply); N]) -> Survey {
+        Survey { me: 1, shards: 1, remembered: [2, 3].into(), answers: answers.into(), ..Survey::default() }
+    }
+
+    fn at_risk(nodes: &[u64]) -> Result<(), Obstacle> {
+        Err(Obstacle::AtRisk { nodes: nodes.iter().copied().collect(), shards: vec![0] })
+    }
+
+    #[test]
+    fn those_that_may_have_lost_state_must_be_no_quorum() {
+        let intact = || node(view(9, &[&[1, 2, 3]], true));
+        assert_eq!(survey([(2, intact()), (3, intact())]).check_premise(), Ok(()));
+        assert_eq!(survey([(2, intact())]).check_premise(), Err(Obstacle::Silent([3].into())));
+        assert_eq!(survey([(2, intact()), (3, empty())]).check_premise(), at_risk(&[1, 3]));
+        assert_eq!(survey([(2, empty()), (3, empty())]).check_premise(), at_risk(&[1, 2, 3]));
+
+        let five = || node(view(9, &[&[1, 2, 3, 4, 5]], true));
+        assert_eq!(survey([(2, empty()), (3, five()), (4, five()), (5, five())]).check_premise(), Ok(()));
+        let three_lost = survey([(2, empty()), (3, empty()), (4, five()), (5, five())]);
+        assert_eq!(three_lost.check_premise(), at_risk(&[1, 2, 3]));
+    }
+
+    #[test]
+    fn a_copy_is_a_witness_only_if_it_was_accepted() {
+        let copy = |accepted| StatusReply {
+            loss: Some(Loss { accepted, ..Loss::default() }),
+            ..node(view(9, &[&[1, 2, 3]], false))
+        };
+        let intact = || node(view(5, &[&[1, 2, 3]], true));
+        assert_eq!(survey([(2, copy(false)), (3, intact())]).check_premise(), at_risk(&[1, 2]));
+        assert_eq!(survey([(2, copy(true)), (3, intact())]).check_premise(), Ok(()));
+    }
+
+    #[test]
+    fn the_voters_of_the_most_advanced_log_count_and_both_sets_of_a_joint_consensus() {
+        let old = || node(view(5, &[&[1, 2, 3]], true));
+        let joint = node(view(9, &[&[1, 2, 3], &[1, 3, 4]], true));
+        assert_eq!(
+            survey([(2, old()), (3, joint.clone())]).check_premise(),
+            Err(Obstacle::Silent([4].into()))
+        );
+        assert_eq!(survey([(2, old()), (3, joint), (4, empty())]).check_premise(), at_risk(&[1, 4]));
+        let moved = || node(view(9, &[&[3, 4, 5]], true));
+        let stale = node(view(5, &[&[1, 2, 3]], false));
+        assert_eq!(survey([(2, stale), (3, moved()), (4, moved()), (5, moved())]).check_premise(), Ok(()));
+    }
+
+    #[test]
+    fn a_node_that_serves_keeps_its_data_until_all_others_have_caught_up() {
+        let at = |index| node(GroupStatus { commit_index: index, ..view(index, &[&[1, 2, 3]], true) });
+        let serving = |answers| Survey { own: at(9).groups, ..survey(answers) };
+        assert!(serving([(2, at(9)), (3, at(9))]).is_redundant());
+        assert!(!serving([(2, at(9)), (3, at(5))]).is_redundant());
+        let damaged = StatusReply { damage: "a bad block".to_owned(), ..at(9) };
+        assert_eq!(
+            survey([(2, damaged), (3, at(5))]).check_replaceable(),
+            Err(Obstacle::NoGoodCopy(vec![0]))
+        );
+    }
+
+    #[test]
+    fn data_is_replaced_only_from_an_undamaged_copy() {
+        let intact = || node(view(9, &[&[1, 2, 3]], true));
+        let damaged = || StatusReply { damage: "a bad block".to_owned(), ..intact() };
+        assert_eq!(survey([(2, damaged()), (3, intact())]).check_replaceable(), Ok(()));
+        assert_eq!(
+            survey([(2, damaged()), (3, damaged())]).check_replaceable(),
+            Err(Obstacle::NoGoodCopy(vec![0]))
+        );
+    }
+}

@@ -1,0 +1,194 @@
+//! A backup file: one gzip stream, whose checksum covers all of it.
+//!
+//! ```text
+//! "EVERBAK1" | header as JSON | key | value | key | value | ... | an empty key
+//! ```
+//!
+//! Each part but the first begins with its length, in four bytes, little-endian. Keys and values are those of
+//! rows. In an incremental backup they are the places and the bytes of entries.
+
+use std::io::{self, BufReader, BufWriter, Read, Write};
+
+use anyhow::{Context, Result, ensure};
+use everlog_engine::base::time::Time;
+use flate2::{Compression, read::GzDecoder, write::GzEncoder};
+use serde::{Deserialize, Serialize};
+
+pub(super) const PREFIX: &str = "everlog-";
+pub(super) const SUFFIX: &str = ".backup";
+const MAGIC: &[u8; 8] = b"EVERBAK1";
+const DAMAGED: &str = "the backup is damaged or incomplete";
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Header {
+    /// The form of the rows: that of the data directory.
+    pub form: u32,
+    pub release: String,
+    pub cluster_id: String,
+    pub feature_level: u32,
+    /// The moment of the cut.
+    pub time: Time,
+    /// By shard.
+    pub ends: Vec<End>,
+    /// The name of the backup that an incremental one builds on.
+    pub base: Option<String>,
+}
+
+/// The last entry that a backup has of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct End {
+    pub index: u64,
+    /// None if it had left the log.
+    pub hash: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct EntryKey {
+    pub(super) shard: u16,
+    pub(super) index: u64,
+    pub(super) term: u64,
+}
+
+impl Header {
+    /// The name of its file.
+    pub fn name(&self) -> String {
+        format!("{PREFIX}{}{SUFFIX}", self.time.proto().to_string().replace([':', '-'], ""))
+    }
+}
+
+/// A backup that was read to its end.
+#[derive(Debug)]
+pub struct Summary {
+    pub header: Header,
+    /// Rows or entries.
+    pub records: u64,
+}
+
+pub(super) struct Writer<W: Write>(BufWriter<GzEncoder<W>>);
+
+impl<W: Write> Writer<W> {
+    pub(super) fn new(to: W, header: &Header) -> io::Result<Self> {
+        let mut writer = Writer(BufWriter::new(GzEncoder::new(to, Compression::fast())));
+        writer.0.write_all(MAGIC)?;
+        writer.part(&serde_json::to_vec(header)?)?;
+        Ok(writer)
+    }
+
+    pub(super) fn record(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.part(key)?;
+        self.part(value)
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        self.part(&[])?;
+        self.0.into_inner()?.finish()?.flush()
+    }
+
+    fn part(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
+        self.0.write_all(bytes)
+    }
+}
+
+pub(super) struct Reader<R>(BufReader<GzDecoder<R>>);
+
+impl<R: Read> Reader<R> {
+    pub(super) fn new(from: R) -> Result<(Header, Self)> {
+        let (mut reader, mut magic) = (Reader(BufReader::new(GzDecoder::new(from))), [0; MAGIC.len()]);
+        reader.0.read_exact(&mut magic).context("this is no backup of Everlog")?;
+        ensure!(magic == *MAGIC, "this is no backup of Everlog");
+        Ok((serde_json::from_slice(&reader.part()?).context(DAMAGED)?, reader))
+    }
+
+    /// The next record. The records can be trusted only when there is none: the checksum comes last.
+    pub(super) fn record(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+        let key = self.part()?;
+        if key.is_empty() {
+            ensure!(self.0.read(&mut [0]).context(DAMAGED)? == 0, DAMAGED);
+            return Ok(None);
+        }
+        Ok(Some((key, self.part()?)))
+    }
+
+    fn part(&mut self) -> Result<Vec<u8>> {
+        let (mut length, mut bytes) = ([0; 4], Vec::new());
+        self.0.read_exact(&mut length).context(DAMAGED)?;
+        let length = u64::from(u32::from_le_bytes(length));
+        let read = self.0.by_ref().take(length).read_to_end(&mut bytes).context(DAMAGED)?;
+        ensure!(read as u64 == length, DAMAGED);
+        Ok(bytes)
+    }
+}
+
+/// Reads a whole backup.
+pub fn verify(from: impl Read) -> Result<Summary> {
+    let ((header, mut reader), mut records) = (Reader::new(from)?, 0);
+    while reader.record()?.is_some() {
+        records += 1;
+    }
+    Ok(Summary { header, records })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Content = (Header, Vec<(Vec<u8>, Vec<u8>)>);
+
+    fn content() -> Content {
+        let header = Header {
+            form: 5,
+            release: "1.2.3".into(),
+            cluster_id: "id".into(),
+            feature_level: 1,
+            ends: vec![End { index: 3, hash: Some(9) }],
+            base: None,
+            time: Time(7),
+        };
+        (header, vec![(b"empty".into(), Vec::new()), (b"key".into(), b"value".into())])
+    }
+
+    fn written(is_finished: bool) -> Vec<u8> {
+        let ((header, rows), mut bytes) = (content(), Vec::new());
+        let mut writer = Writer::new(&mut bytes, &header).unwrap();
+        rows.iter().for_each(|(key, value)| writer.record(key, value).unwrap());
+        if is_finished {
+            writer.finish().unwrap()
+        } else {
+            drop(writer)
+        }
+        bytes
+    }
+
+    fn read(bytes: &[u8]) -> Result<Content> {
+        let (header, mut reader) = Reader::new(bytes)?;
+        Ok((header, std::iter::from_fn(|| reader.record().transpose()).collect::<Result<_>>()?))
+    }
+
+    #[test]
+    fn a_backup_is_read_as_it_was() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-1.bin");
+        for bytes in [everlog_engine::testing::golden_file(path, || written(true)), written(true)] {
+            assert_eq!(read(&bytes).unwrap(), content());
+        }
+    }
+
+    #[test]
+    fn the_key_of_an_entry_is_what_it_was() {
+        let key = bincode::serialize(&EntryKey { shard: 1, index: 2, term: 3 }).unwrap();
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-entry-key-1.bin");
+        assert_eq!(everlog_engine::testing::golden_file(path, || key.clone()), key);
+    }
+
+    #[test]
+    fn no_damage_passes_for_other_rows() {
+        assert!(read(&written(false)).is_err());
+        let bytes = written(true);
+        assert!((0..bytes.len()).all(|end| read(&bytes[..end]).is_err()));
+        for bit in 0..bytes.len() * 8 {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(read(&flipped).ok().is_none_or(|found| found == content()), "bit {bit}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! A new cluster of one node, from a backup or from the directories of survivors. Further nodes join it as usual.
+//!
+//! It has a new id, so it never takes a member of the old cluster for one of its own.
+
+use std::{path::Path, sync::Arc};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use everlog_engine::cluster::{self, FEATURE_LEVEL};
+use everlog_raft_store::{Batch, Machine as _, Options, Payload, Salvaged, Store, Value};
+use tokio::runtime::Handle;
+
+use super::{
+    file::{EntryKey, Reader, Summary},
+    target::Target,
+};
+use crate::{admin::membership, runtime::state_machine::StateMachine, server};
+use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
+use everlog_raft::data_dir::{DataDir, FORMAT_VERSION, Origin};
+
+/// Fills an empty data directory. Rows are keyed by slots, so the number of shards may be another one than in the backup.
+pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<Summary>> {
+    ensure!(
+        config.members().len() == 1,
+        "restore one node, without `peers`; the others join it with `--join`"
+    );
+    let (data, runtime) = (&config.data_dir, Handle::current());
+    ensure!(DataDir::origin(data)? == Origin::None, "the data directory {} is not empty", data.display());
+    let summaries = target.verify(name)?;
+    for Summary { header, .. } in &summaries {
+        let is_readable = header.form == FORMAT_VERSION && header.feature_level <= FEATURE_LEVEL;
+        ensure!(is_readable, "version {} wrote the backup, and this one cannot read it", header.release);
+    }
+    let dir = DataDir::open(data, config.node_id, config.raft.shards)?;
+    ensure!(dir.shards() == config.raft.shards, "the data directory {} is not empty", data.display());
+    let mut opened = runtime.block_on(Opened::new(config, &dir, dir.path(), false))?;
+    dir.begin_refounding()?;
+    let mut import = |write: &dyn Fn(&mut Batch)| runtime.block_on(opened.groups[0].import(write));
+    for name in target.chain(name)? {
+        let (header, mut reader) = Reader::new(target.open(&name)?)?;
+        let machine = StateMachine::new(header.ends.len() as u16, None);
+        while let Some((key, value)) = reader.record()? {
+            let payload = Payload::new(value);
+            if header.base.is_some() {
+                let EntryKey { shard, index, term } = bincode::deserialize(&key)?;
+                import(&|batch| drop(machine.apply(shard.into(), index, term, &payload, batch)))?;
+            } else {
+                import(&|batch| batch.put(key.clone(), Value::Bytes(payload.bytes.clone())))?;
+            }
+        }
+    }
+    runtime.block_on(opened.force_new_cluster(config, &dir))?;
+    Ok(summaries)
+}
+
+/// The data that an operator accepts for want of better.
+#[derive(Clone, Copy, Debug)]
+pub struct Accepted {
+    /// Copies of shards that have moved away since.
+    pub stale: bool,
+    pub damaged: bool,
+}
+
+/// Goes on in `dir` with the latest state of each shard that it or one of the `others` has. Those are used up.
+/// Returns a sentence for each piece of damage that was accepted.
+pub async fn recover(
+    config: &Config,
+    dir: &DataDir,
+    others: &[DataDir],
+    accepted: Accepted,
+) -> Result<Vec<String>> {
+    let (mut theirs, mut damage) = (Vec::new(), Vec::new());
+    for source in [dir].into_iter().chain(others) {
+        source.finish_quarantine()?;
+        let is_sealed = source.is_encrypted() || std::ptr::eq(source, dir);
+        let encryption = if is_sealed { config.encryption.clone() } else { Encryption::default() };
+        let config = Config { encryption, ..config.clone() };
+        let quarantine = source.last_resort().filter(|_| accepted.damaged);
+        for path in [source.path()].into_iter().chain(quarantine.as_deref()) {
+            let opened = Opened::or_salvaged(&config, source, path, accepted.damaged).await?;
+            damage.extend(opened.salvaged.accepted.iter().map(|what| format!("{}: {what}", path.display())));
+            theirs.push(opened);
+        }
+    }
+    let mut mine = theirs.remove(0);
+    let is_lacking = |shard: &usize| {
+        let copies = || theirs.iter().chain([&mine]).map(|it| &it.groups[*shard]);
+        let latest = copies().filter_map(|it| it.last_entry()).max();
+        latest.is_none() || (!accepted.stale && copies().any(|it| it.committed() > latest))
+    };
+    let lacking: Vec<usize> = (0..mine.groups.len()).filter(is_lacking).collect();
+    ensure!(
+        lacking.is_empty(),
+        "shards {lacking:?} are on other nodes. Add their directories with --with, or restore a backup. --accept-stale \
+         takes copies from before they moved, and --accept-damaged quarantined ones, if there are any"
+    );
+    others.iter().chain([dir]).try_for_each(DataDir::begin_refounding)?;
+    for shard in 0..mine.groups.len() {
+        // A damaged copy counts only if no undamaged one has all that is known to be committed.
+        let committed = theirs.iter().chain([&mine]).filter_map(|it| it.groups[shard].committed()).max();
+        let rank = |it: &Opened| {
+            let (last, is_whole) = (it.groups[shard].last_entry(), !it.is_damaged(shard));
+            (is_whole && last >= committed, last, is_whole)
+        };
+        let best = theirs.iter_mut().max_by_key(|it| rank(it)).filter(|best| rank(best) > rank(&mine));
+        if best.as_deref().unwrap_or(&mine).is_damaged(shard) {
+            damage.push(format!("shard {shard} has no undamaged copy that is current, and may lack rows"));
+        }
+        mine.groups[shard].apply_log().await?;
+        if let Some(best) = best {
+            best.groups[shard].apply_log().await?;
+            mine.groups[shard].copy_from(&mut best.groups[shard]).await?;
+        }
+    }
+    mine.force_new_cluster(config, dir).await?;
+    Ok(damage)
+}
+
+/// A store on which no node runs.
+struct Opened {
+    store: Arc<Store>,
+    machine: Arc<StateMachine>,
+    groups: Vec<everlog_raft_store::StateMachine>,
+    salvaged: Salvaged,
+}
+
+impl Opened {
+    /// Opens a store that must be undamaged, unless its damage is accepted.
+    async fn or_salvaged(config: &Config, dir: &DataDir, path: &Path, is_accepted: bool) -> Result<Opened> {
+        let why = match Opened::new(config, dir, path, dir.loss().is_some()).await {
+            Err(error) if server::repair::is_damage(&error) => format!("{error:#}"),
+            Err(error) => return Err(error),
+            // Bad blocks that nobody has met yet would go on into the new cluster.
+            Ok(opened) => match opened.store.verify() {
+                Ok(()) => return Ok(opened),
+                Err(error) => error.to_string(),
+            },
+        };
+        if !is_accepted {
+            bail!(
+                "the data in {} is damaged: {why}. Use another node's directory, or --accept-damaged",
+                path.display()
+            );
+        }
+        // Its rows may differ from those of the other replicas from now on.
+        dir.begin_refounding()?;
+        let options = Options { key: server::data_key::of_dir(config, dir).await?, ..config.store.options() };
+        let directory = path.to_owned();
+        let salvaged = tokio::task::spawn_blocking(move || Store::salvage(&directory, options)).await?;
+        let salvaged =
+            salvaged.with_context(|| format!("cannot salvage {}; restore a backup", path.display()))?;
+        Ok(Opened { salvaged, ..Opened::new(config, dir, path, true).await? })
+    }
+
+    fn is_damaged(&self, shard: usize) -> bool {
+        self.machine.ranges(shard as u64).iter().any(|range| self.salvaged.affects(range))
+    }
+
+    async fn new(config: &Config, dir: &DataDir, path: &Path, may_lack_end: bool) -> Result<Opened> {
+        let config = Config { data_dir: dir.path().to_owned(), ..config.clone() };
+        let store = Arc::new(server::open_store(&config, dir, path, may_lack_end).await?);
+        let machine = Arc::new(StateMachine::new(dir.shards() as u16, None));
+        let groups = (0..dir.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));
+        Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine, salvaged: Salvaged::default() })
+    }
+
+    async fn force_new_cluster(mut self, config: &Config, dir: &DataDir) -> Result<()> {
+        self.machine.load(&self.store.tables())?;
+        // The rows may have come past the machine.
+        self.machine.restored(0);
+        let (me, old, clock) =
+            (membership::describe(config), self.machine.cluster().borrow().clone(), Clock::default());
+        let records = cluster::force_new_cluster(&old, me.clone(), self.groups.len() as u16, clock.time());
+        // Shard 0 comes first, and keeps the cluster's state.
+        let mut last = Some(Payload::new(cluster::encode_records(&records)));
+        for group in &mut self.groups {
+            group.force_new_cluster(last.take(), me.id, membership::addresses(&me)).await?;
+        }
+        server::close_store(&self.store, dir.path()).await?;
+        dir.raise_feature_level(old.feature_level)?;
+        let former = dir.others(config).into_keys().chain(old.members.keys().copied()).collect();
+        Ok(dir.refounded(clock.unique_id(), former)?)
+    }
+}

@@ -1,0 +1,111 @@
+//! The encryption of a backup file. Each file has a key of its own.
+//!
+//! ```text
+//! "EVERENC1" | the key, wrapped by a master key | ( bytes u32 | a sealed piece, bound to its number )*
+//! ```
+//!
+//! The [file](super::file) within knows its end, so a missing tail is noticed there.
+
+use std::io::{self, Cursor, Read, Write};
+
+use anyhow::Result;
+use everlog_raft_store::Key;
+
+use everlog_common::encryption::{self, Encryption, WRAPPED_BYTES};
+
+const MAGIC: &[u8; 8] = b"EVERENC1";
+const PIECE_BYTES_MAX: usize = 16 << 10;
+
+struct Sealed<T> {
+    inner: T,
+    key: Key,
+    pieces: u64,
+    unread: Cursor<Vec<u8>>,
+}
+
+/// Encrypts, if there is a master key.
+pub(super) fn writer<'a>(mut to: impl Write + 'a, encryption: &Encryption) -> Result<Box<dyn Write + 'a>> {
+    let Some(master) = encryption.keys()?.first().copied() else { return Ok(Box::new(to)) };
+    let key = Key(rand::random());
+    to.write_all(&[&MAGIC[..], &encryption::wrap(&master, &key)?].concat())?;
+    Ok(Box::new(Sealed { inner: to, key, pieces: 0, unread: Cursor::default() }))
+}
+
+/// Decrypts, if the file is encrypted.
+pub(super) fn reader<'a>(mut from: impl Read + 'a, encryption: &Encryption) -> Result<Box<dyn Read + 'a>> {
+    let head = up_to(&mut from, MAGIC.len() + WRAPPED_BYTES)?;
+    let Some(wrapped) = head.strip_prefix(MAGIC) else { return Ok(Box::new(Cursor::new(head).chain(from))) };
+    let key = encryption::unwrap(&encryption.keys()?, wrapped)?;
+    Ok(Box::new(Sealed { inner: from, key, pieces: 0, unread: Cursor::default() }))
+}
+
+/// Whether one of these master keys protects a file. Without any, whether it is plain.
+pub(super) fn is_under(mut from: impl Read, masters: &[Key]) -> io::Result<bool> {
+    let head = up_to(&mut from, MAGIC.len() + WRAPPED_BYTES)?;
+    Ok(head
+        .strip_prefix(MAGIC)
+        .map_or(masters.is_empty(), |wrapped| encryption::unwrap(masters, wrapped).is_ok()))
+}
+
+fn up_to(from: &mut impl Read, count: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    from.take(count as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+impl<W: Write> Write for Sealed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let Some(piece) = bytes.chunks(PIECE_BYTES_MAX).next() else { return Ok(0) };
+        let sealed = self.key.seal(&self.pieces.to_le_bytes(), piece)?;
+        self.inner.write_all(&[&(sealed.len() as u32).to_le_bytes()[..], &sealed].concat())?;
+        self.pieces += 1;
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+impl<R: Read> Read for Sealed<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.unread.position() == self.unread.get_ref().len() as u64 {
+            let Ok(length) = up_to(&mut self.inner, 4)?.try_into() else { return Ok(0) };
+            let length = (u32::from_le_bytes(length) as usize).min(PIECE_BYTES_MAX + Key::OVERHEAD_BYTES);
+            let piece = self.key.open(&self.pieces.to_le_bytes(), &up_to(&mut self.inner, length)?);
+            self.unread =
+                Cursor::new(piece.ok_or_else(|| io::Error::other("an encrypted piece has changed"))?);
+            self.pieces += 1;
+        }
+        self.unread.read(into)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_encrypted_backup_is_read_as_it_was_and_only_with_its_key() {
+        let keys = |letter: &str| Encryption {
+            key_command: format!("echo {}=", letter.repeat(43)),
+            ..Encryption::default()
+        };
+        let read = |bytes: &[u8], keys| Ok::<_, anyhow::Error>(io::read_to_string(reader(bytes, &keys)?)?);
+        let written = |times| {
+            let mut bytes = Vec::new();
+            writer(&mut bytes, &keys("A")).unwrap().write_all(&b"secret".repeat(times)).unwrap();
+            bytes
+        };
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/sealed-1.bin");
+        assert_eq!(
+            read(&everlog_engine::testing::golden_file(path, || written(1)), keys("A")).unwrap(),
+            "secret"
+        );
+        let mut bytes = written(9_000);
+        assert_eq!(read(&bytes, keys("A")).unwrap(), "secret".repeat(9_000));
+        assert!(read(&bytes, keys("E")).is_err() && read(&bytes, Encryption::default()).is_err());
+        bytes[20_000] ^= 1;
+        assert!(read(&bytes, keys("A")).is_err());
+    }
+}

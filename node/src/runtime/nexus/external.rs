@@ -1,0 +1,441 @@
+//! Requests to other servers over HTTP: calls of endpoints that lead there, and completion callbacks.
+//!
+//! An administrator has named every address. No redirect is followed, and each request is bounded in time and in the
+//! bytes of its answer.
+
+use std::{
+    net::ToSocketAddrs as _,
+    sync::{Arc, LazyLock, OnceLock},
+    time::Duration,
+};
+
+use everlog_engine::{
+    base::codec::Proto,
+    workflow::{
+        decide::nexus::with_namespace,
+        message::{Entity, Message},
+        nexus::{
+            CallOf, Outcome, REQUEST_TIMEOUT,
+            callback::{End, OPERATION_TOKEN_HEADER, Posted, rejection},
+            links, null,
+        },
+    },
+};
+use everlog_proto::{
+    api::{
+        enums::v1::NexusHandlerErrorRetryBehavior as Retry,
+        failure::v1::{ApplicationFailureInfo, Failure, NexusHandlerFailureInfo, failure::FailureInfo},
+        nexus::v1::{Request, request::Variant},
+    },
+    prost::Message as _,
+};
+use http::{HeaderMap, StatusCode};
+use reqwest::{Client, Url, dns, redirect::Policy};
+use serde::Deserialize;
+use tokio::time::{Instant, timeout};
+
+use super::{
+    call::{USER_AGENT, call_error, failed, is_retryable, kept},
+    permits::Room,
+};
+use crate::net::open_files;
+use everlog_api::{
+    checks::{addresses, dynamic_config::DynamicConfig},
+    nexus::{self, content, failure, header},
+};
+use everlog_common::tls;
+
+/// The answer to a callback says no more than why it is rejected.
+const CALLBACK_ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Of that reason. The state of a run keeps one for each of its callbacks.
+const REASON_CHARS_MAX: usize = 500;
+/// Connections that are kept for the host of an endpoint while nothing is asked of it.
+const IDLE_CONNECTIONS_MAX: usize = 8;
+/// Each look-up of a name holds one of the threads that also read the tables.
+const LOOK_UPS_MAX: usize = 64;
+static LOOK_UPS: LazyLock<Room> = LazyLock::new(|| Room::new(LOOK_UPS_MAX));
+
+pub struct External {
+    dynamic: Arc<DynamicConfig>,
+    /// By receiver, without TLS and with it. Each is made when it is first needed: a machine may have no certificates.
+    clients: [[OnceLock<Client>; 2]; 2],
+    /// By scheme, host and port. Connections must not take the files that the log needs.
+    room: Room,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Receiver {
+    Endpoint,
+    /// A pattern allows any number of hosts, so no connection is kept for them.
+    Callback,
+}
+
+struct Resolver;
+
+impl dns::Resolve for Resolver {
+    fn resolve(&self, name: dns::Name) -> dns::Resolving {
+        Box::pin(async move {
+            let turn = LOOK_UPS.place(name.as_str().to_owned()).await;
+            let found = tokio::task::spawn_blocking(move || {
+                let _turn = turn;
+                (name.as_str(), 0).to_socket_addrs()
+            });
+            Ok(Box::new(found.await??) as dns::Addrs)
+        })
+    }
+}
+
+struct Answer {
+    status: StatusCode,
+    headers: HeaderMap,
+    body: Vec<u8>,
+    /// The body was longer than it may be.
+    is_cut: bool,
+}
+
+/// No answer of Nexus has come.
+struct Fault {
+    message: String,
+    retryable: bool,
+}
+
+fn passing(message: impl Into<String>) -> Fault {
+    Fault { message: message.into(), retryable: true }
+}
+
+fn lasting(message: impl Into<String>) -> Fault {
+    Fault { message: message.into(), retryable: false }
+}
+
+impl External {
+    pub fn new(dynamic: Arc<DynamicConfig>) -> External {
+        External { dynamic, clients: Default::default(), room: Room::new(open_files::outgoing_max()) }
+    }
+
+    /// Starts or cancels an operation at the endpoint with this URL.
+    pub async fn call(
+        &self,
+        url: &str,
+        message: &Message,
+        what: &CallOf,
+        request: Request,
+        within: Duration,
+        bytes_max: usize,
+    ) -> Outcome {
+        let called = async {
+            let (url, headers, body) = self.request(url, message, request)?;
+            let answer = self.send(Receiver::Endpoint, url, headers, body, within, bytes_max).await?;
+            match (what, answer.status.as_u16()) {
+                (CallOf::Cancel { .. }, 202) => Ok(Outcome::Taken),
+                (CallOf::Start { .. }, 200 | 201 | nexus::UNSUCCESSFUL) => answer.started(bytes_max),
+                _ => answer.handler_error().map(|(_, failure, retryable)| failed(failure, retryable)),
+            }
+        };
+        let is_standalone = matches!(message.entity, Entity::Operation(_));
+        called.await.unwrap_or_else(|fault| call_error(is_standalone, fault.message, fault.retryable))
+    }
+
+    fn request(
+        &self,
+        base: &str,
+        message: &Message,
+        request: Request,
+    ) -> Result<(Url, HeaderMap, Vec<u8>), Fault> {
+        let mut headers = given(request.header.iter())?;
+        let url_of = |service: &str, operation: &str, rest: &str| {
+            let mut url =
+                Url::parse(base).map_err(|error| lasting(format!("invalid endpoint URL: {error}")))?;
+            // They would lead out of the endpoint's path.
+            if [service, operation].iter().any(|name| ["", ".", ".."].contains(name)) {
+                return Err(lasting("the name of the service or the operation cannot be part of a URL"));
+            }
+            let (service, operation) = (links::escaped(service), links::escaped(operation));
+            let path = format!("{}/{service}/{operation}{rest}", url.path().trim_end_matches('/'));
+            url.set_path(&path);
+            Ok(url)
+        };
+        match request.variant {
+            Some(Variant::StartOperation(start)) => {
+                let mut url = url_of(&start.service, &start.operation, "")?;
+                url.query_pairs_mut().append_pair("callback", &self.callback_url(message)?);
+                for (name, value) in &start.callback_header {
+                    nexus::set(&mut headers, &format!("{}{name}", nexus::CALLBACK_PREFIX), value);
+                }
+                nexus::set(&mut headers, nexus::FAILURE_SUPPORT, "true");
+                let body = content::write(start.payload.unwrap_or_else(null), &mut headers);
+                Ok((url, headers, body))
+            }
+            Some(Variant::CancelOperation(cancel)) => {
+                let mut url = url_of(&cancel.service, &cancel.operation, "/cancel")?;
+                if !nexus::set(&mut headers, OPERATION_TOKEN_HEADER, &cancel.operation_token) {
+                    url.query_pairs_mut().append_pair("token", &cancel.operation_token);
+                }
+                Ok((url, headers, Vec::new()))
+            }
+            None => Err(lasting("empty request")),
+        }
+    }
+
+    /// Where the other server completes the operation.
+    fn callback_url(&self, message: &Message) -> Result<String, Fault> {
+        let template = &self.dynamic.api(&message.from_namespace).callback_url_template;
+        if template.is_empty() {
+            return Err(passing("component.nexusoperations.callback.endpoint.template is not set"));
+        }
+        let url = template.replace("{{.NamespaceID}}", &message.from.workflow.namespace_id);
+        Ok(url.replace("{{.NamespaceName}}", &links::escaped(&message.from_namespace)))
+    }
+
+    /// Delivers a callback of something in this namespace.
+    pub async fn post(&self, namespace: &str, posted: &Posted) -> Outcome {
+        let sent = async {
+            // The setting may have changed since the callback was attached.
+            let url = addresses::check(&self.dynamic.api(namespace).callback_addresses, &posted.url)
+                .map_err(lasting)?;
+            let (headers, body) = completion(namespace, posted)?;
+            let answer = self
+                .send(Receiver::Callback, url, headers, body, REQUEST_TIMEOUT, CALLBACK_ANSWER_BYTES_MAX)
+                .await?;
+            if answer.status.is_success() {
+                return Ok::<_, Fault>(Outcome::Taken);
+            }
+            let (kind, failure, retryable) = answer.handler_error()?;
+            Ok(failed(rejection(&shortened(&kind), &shortened(&failure.message), retryable), retryable))
+        };
+        sent.await.unwrap_or_else(|Fault { message, retryable }| {
+            let info =
+                ApplicationFailureInfo { non_retryable: !retryable, ..ApplicationFailureInfo::default() };
+            let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
+            failed(Failure { message: shortened(&message), failure_info, ..Failure::default() }, retryable)
+        })
+    }
+
+    async fn send(
+        &self,
+        receiver: Receiver,
+        url: Url,
+        headers: HeaderMap,
+        body: Vec<u8>,
+        within: Duration,
+        bytes_max: usize,
+    ) -> Result<Answer, Fault> {
+        // A URL may have secrets in it, and readers of the namespace see the failure.
+        let fault =
+            |error: reqwest::Error| passing(format!("{:#}", anyhow::Error::from(error.without_url())));
+        let client = self.client(receiver, url.scheme() == "https").map_err(fault)?;
+        let until = Instant::now() + within;
+        let place = timeout(within / 4, self.room.place(url.origin().ascii_serialization())).await;
+        let _place = place.map_err(|_| passing("too many requests to other servers are under way"))?;
+        let within = until - Instant::now();
+        let mut response =
+            client.post(url).headers(headers).body(body).timeout(within).send().await.map_err(fault)?;
+        let headers = std::mem::take(response.headers_mut());
+        let mut answer = Answer { status: response.status(), headers, body: Vec::new(), is_cut: false };
+        while !answer.is_cut
+            && let Some(chunk) = response.chunk().await.map_err(fault)?
+        {
+            answer.is_cut = answer.body.len() + chunk.len() > bytes_max;
+            answer.body.extend_from_slice(if answer.is_cut { &[] } else { &chunk });
+        }
+        Ok(answer)
+    }
+
+    fn client(&self, receiver: Receiver, has_tls: bool) -> reqwest::Result<&Client> {
+        let place = &self.clients[receiver as usize][usize::from(has_tls)];
+        if let Some(client) = place.get() {
+            return Ok(client);
+        }
+        tls::prepare();
+        let builder = Client::builder().user_agent(USER_AGENT).redirect(Policy::none());
+        let idle_max = if receiver == Receiver::Endpoint { IDLE_CONNECTIONS_MAX } else { 0 };
+        let builder = builder
+            .pool_max_idle_per_host(idle_max)
+            .connect_timeout(REQUEST_TIMEOUT)
+            .dns_resolver(Arc::new(Resolver));
+        let client = if has_tls { builder } else { builder.no_proxy().tls_certs_only([]) }.build()?;
+        Ok(place.get_or_init(|| client))
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(REASON_CHARS_MAX).collect()
+}
+
+/// The headers that a user has given, without those that the transport and the content decide.
+fn given<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> Result<HeaderMap, Fault> {
+    let mut headers = HeaderMap::new();
+    for (name, value) in pairs {
+        let name = name.to_ascii_lowercase();
+        if !(nexus::is_of_transport(&name)
+            || name.starts_with("content-")
+            || nexus::set(&mut headers, &name, value))
+        {
+            return Err(lasting(format!("invalid header {name:?}")));
+        }
+    }
+    Ok(headers)
+}
+
+fn completion(namespace: &str, posted: &Posted) -> Result<(HeaderMap, Vec<u8>), Fault> {
+    let (mut headers, completion) =
+        (given(posted.header.iter().map(|(name, value)| (name, value)))?, &posted.completion);
+    let links = completion.links.iter().filter_map(|link| links::to_nexus(&with_namespace(link, namespace)));
+    nexus::add_links(&mut headers, &links.collect::<Vec<_>>());
+    let (state, body) = match completion.end.clone() {
+        End::Succeeded(result) => {
+            ("succeeded", content::write(result.map_or_else(null, |it| it.0), &mut headers))
+        }
+        End::Failed { failure, canceled } => {
+            nexus::set(&mut headers, "content-type", nexus::JSON);
+            (if canceled { "canceled" } else { "failed" }, failure::write(&failure::to_nexus(failure.0)))
+        }
+    };
+    nexus::set(&mut headers, nexus::STATE, state);
+    nexus::set(&mut headers, nexus::START_TIME, &completion.started.http_date());
+    nexus::set(&mut headers, nexus::CLOSE_TIME, &completion.closed.rfc3339_millis());
+    Ok((headers, body))
+}
+
+/// The body of the answer that an operation goes on.
+#[derive(Deserialize)]
+struct Running {
+    token: String,
+    state: String,
+}
+
+impl Answer {
+    fn started(&self, bytes_max: usize) -> Result<Outcome, Fault> {
+        let too_large = || lasting("http: response body too large");
+        if self.is_cut {
+            return Err(too_large());
+        }
+        let links = kept(&nexus::links(&self.headers).ok_or_else(|| passing("invalid links header"))?);
+        if self.status == StatusCode::OK {
+            let payload =
+                content::read(&self.headers, &self.body).ok_or_else(|| passing("invalid result"))?;
+            let fits = payload.encoded_len() <= bytes_max;
+            return fits
+                .then_some(Outcome::Succeeded { payload: Some(Proto(payload)), links })
+                .ok_or_else(too_large);
+        }
+        if !nexus::is_json(&self.headers) {
+            return Err(passing(format!(
+                "invalid response content type: {:?}",
+                header(&self.headers, "content-type")
+            )));
+        }
+        if self.status == StatusCode::CREATED {
+            let running: Running =
+                serde_json::from_slice(&self.body).map_err(|_| passing("invalid operation info"))?;
+            return match (running.state.as_str(), running.token.len()) {
+                ("running", 0) => Err(passing("empty operation token in response")),
+                ("running", ..=nexus::OPERATION_TOKEN_BYTES_MAX) => {
+                    Ok(Outcome::Started { operation_token: running.token, links })
+                }
+                ("running", _) => Err(lasting("invalid operation token: length exceeds allowed limit")),
+                _ => Err(passing("invalid operation state in response info")),
+            };
+        }
+        let read = failure::read(&self.body).ok_or_else(|| passing("invalid failure in response"))?;
+        let canceled =
+            match failure::state_of(&read).as_deref().unwrap_or(header(&self.headers, nexus::STATE)) {
+                "failed" => false,
+                "canceled" => true,
+                _ => return Err(passing("invalid operation state in response")),
+            };
+        Ok(Outcome::Unsuccessful {
+            failure: Box::new(Proto(failure::of_operation(read, canceled))),
+            canceled,
+        })
+    }
+
+    /// Its type, the failure, and whether another attempt may succeed. If the body does not say, the status does.
+    fn handler_error(&self) -> Result<(String, Failure, bool), Fault> {
+        let read = failure::read(&self.body).filter(|_| nexus::is_json(&self.headers)).map(failure::of_nexus);
+        let (info, failure) = match read {
+            Some(
+                ref failure @ Failure {
+                    failure_info: Some(FailureInfo::NexusHandlerFailureInfo(ref info)),
+                    ..
+                },
+            ) => (info.clone(), failure.clone()),
+            cause => {
+                let kind =
+                    nexus::kind_of(self.status.as_u16()).ok_or_else(|| self.unexpected(cause.as_ref()))?;
+                let retry: Retry =
+                    failure::retry(header(&self.headers, nexus::RETRYABLE).to_ascii_lowercase().parse().ok());
+                let info = NexusHandlerFailureInfo { r#type: kind.into(), retry_behavior: retry as i32 };
+                let failure_info = Some(FailureInfo::NexusHandlerFailureInfo(info.clone()));
+                (info, Failure { cause: cause.map(Box::new), failure_info, ..Failure::default() })
+            }
+        };
+        let retryable = is_retryable(&info.r#type, info.retry_behavior());
+        Ok((info.r#type, failure, retryable))
+    }
+
+    fn unexpected(&self, said: Option<&Failure>) -> Fault {
+        let said = said.filter(|said| !said.message.is_empty()).map(|said| format!(": {}", said.message));
+        passing(format!("unexpected response status: \"{}\"{}", self.status, said.unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{body::Body, response::Redirect, routing::post};
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn another_server_leads_nowhere_else_and_holds_nothing_for_ever() {
+        let endless = || async {
+            Body::from_stream(futures::stream::repeat(Ok::<_, std::convert::Infallible>(Bytes::from_static(
+                &[0; 4096],
+            ))))
+        };
+        let routes = axum::Router::new()
+            .route("/moved", post(|| async { Redirect::temporary("/endless") }))
+            .route("/endless", post(endless))
+            .route("/silent", post(std::future::pending::<()>));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async { axum::serve(listener, routes).await });
+        let external = External::new(Arc::default());
+        let ask = |path: &str, millis| {
+            let url = format!("http://localhost:{}/{path}", address.port()).parse().unwrap();
+            external.send(
+                Receiver::Callback,
+                url,
+                HeaderMap::new(),
+                Vec::new(),
+                Duration::from_millis(millis),
+                10_000,
+            )
+        };
+        assert!(
+            ask("moved", 60_000).await.is_ok_and(|answer| answer.status == StatusCode::TEMPORARY_REDIRECT)
+        );
+        assert!(
+            ask("endless", 60_000).await.is_ok_and(|answer| answer.is_cut && answer.body.len() <= 10_000)
+        );
+        assert!(ask("silent", 50).await.is_err_and(|fault| fault.retryable));
+    }
+
+    #[tokio::test]
+    async fn a_destination_that_has_used_its_share_keeps_no_other_waiting() {
+        let routes = axum::Router::new().route("/", post(|| async { StatusCode::OK }));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async { axum::serve(listener, routes).await });
+        let external = External::new(Arc::default());
+        let url = |host: &str| Url::parse(&format!("http://{host}:{port}/")).unwrap();
+        let ask = |host: &str, millis| {
+            let within = Duration::from_millis(millis);
+            external.send(Receiver::Callback, url(host), HeaderMap::new(), Vec::new(), within, 10_000)
+        };
+        let _all = external.room.fill(&format!("http://localhost:{port}"));
+        let rejected = ask("localhost", 50).await;
+        assert!(rejected.is_err_and(|fault| fault.retryable && fault.message.starts_with("too many")));
+        assert!(ask("127.0.0.1", 60_000).await.is_ok_and(|answer| answer.status == StatusCode::OK));
+    }
+}

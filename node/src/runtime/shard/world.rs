@@ -1,0 +1,58 @@
+//! What a shard sees of its surroundings: the applied tables and the limits in force.
+
+use std::{fmt::Debug, sync::Arc};
+
+use everlog_engine::{
+    base::{
+        key::RunKey,
+        limits::Limits,
+        rows::{self, Row},
+    },
+    shard::World,
+    standalone::{self, Standalone, StandaloneRun},
+    workflow::execution::Execution,
+};
+use everlog_raft_store::Tables;
+
+use crate::runtime::state_machine;
+
+/// The limits of a namespace, by its id.
+pub type LimitsOf = Arc<dyn Fn(&str) -> Arc<Limits> + Send + Sync>;
+
+#[derive(Clone)]
+pub struct NodeWorld {
+    pub tables: Tables,
+    pub limits: LimitsOf,
+}
+
+impl World for NodeWorld {
+    fn limits(&self, namespace_id: &str) -> Arc<Limits> {
+        (self.limits)(namespace_id)
+    }
+
+    fn row(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.tables.get(key).map(|value| value.to_bytes().to_vec())
+    }
+
+    fn first_rows(&self, from: Vec<u8>, to: Vec<u8>, most: usize) -> Vec<Row> {
+        self.tables.scan(from, to).take(most).map(|(key, value)| (key, value.to_bytes().to_vec())).collect()
+    }
+
+    fn last_row(&self, from: Vec<u8>, to: Vec<u8>) -> Option<Row> {
+        self.tables.scan_back(from, to).next().map(|(key, value)| (key, value.to_bytes().to_vec()))
+    }
+
+    fn execution(&self, run: &RunKey) -> Option<Arc<Execution>> {
+        let state = state_machine::state_of(self.tables.get(&rows::execution_key(run))?);
+        state.inspect_err(|error| self.unreadable(run, error)).ok()
+    }
+
+    fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>> {
+        let state = state_machine::state_of(self.tables.get(&standalone::rows::state_key(run))?);
+        state.inspect_err(|error| self.unreadable(run, error)).ok()
+    }
+
+    fn unreadable(&self, what: &dyn Debug, error: &dyn Debug) {
+        tracing::error!(?what, ?error, "unreadable");
+    }
+}

@@ -1,0 +1,51 @@
+//! The rows that applies write, counted by their kind.
+
+use everlog_engine::base::rows::Kind;
+use prometheus_client::metrics::{counter::Counter, family::Family};
+
+use everlog_common::metrics::{KindLabel, Metrics};
+
+/// The last one has all other rows.
+const KINDS: [(&str, &[Kind]); 6] = [
+    ("state", &[Kind::Execution, Kind::Standalone, Kind::Schedule, Kind::Deployment, Kind::Semaphore]),
+    ("history", &[Kind::History]),
+    ("list", &[Kind::Visibility, Kind::Index, Kind::Tally, Kind::ScheduleList, Kind::StandaloneList]),
+    ("wake", &[Kind::Wake, Kind::Owed, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake]),
+    ("event_log", &[Kind::EventLog, Kind::EventLogHead]),
+    ("other", &[]),
+];
+
+pub(super) struct Written {
+    /// Rows, and bytes.
+    families: [Family<KindLabel, Counter>; 2],
+    counters: [[Counter; 2]; KINDS.len()],
+}
+
+impl Written {
+    pub(super) fn new() -> Written {
+        let families: [Family<KindLabel, Counter>; 2] = Default::default();
+        let counters = KINDS
+            .map(|(kind, _)| families.each_ref().map(|all| all.get_or_create_owned(&KindLabel { kind })));
+        Written { families, counters }
+    }
+
+    pub(super) fn report(&self, metrics: &Metrics) {
+        let [rows, bytes] = self.families.clone();
+        metrics.register(|registry| {
+            registry.register("everlog_rows_written", "Rows that entries wrote", rows);
+            registry.register(
+                "everlog_row_bytes_written",
+                "Their bytes in memory, estimated for states",
+                bytes,
+            );
+        });
+    }
+
+    pub(super) fn count(&self, key: &[u8], value_bytes: usize) {
+        let letter = key.get(size_of::<u16>()).copied();
+        let at = KINDS.iter().position(|(_, kinds)| kinds.iter().any(|kind| Some(*kind as u8) == letter));
+        let [rows, bytes] = &self.counters[at.unwrap_or(KINDS.len() - 1)];
+        rows.inc();
+        bytes.inc_by((key.len() + value_bytes) as u64);
+    }
+}

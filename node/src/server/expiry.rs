@@ -1,0 +1,109 @@
+//! Certificates and keys that expire: a metric for each, and a warning and a failing check 30 days before.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use everlog_engine::base::time::Time;
+use prometheus_client::metrics::{family::Family, gauge::Gauge};
+
+use everlog_common::{clock::Clock, metrics::Metrics, tls::Tls};
+
+const WARN_BEFORE: Duration = Duration::from_hours(30 * 24);
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Only those that expire first are reported: a cluster may have thousands of keys.
+const REPORTED_MAX: usize = 100;
+const NAMED_MAX: usize = 5;
+
+/// Something that expires. The earliest one sorts first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiring {
+    pub at: Time,
+    /// `certificate`, `authority` or `api_key`.
+    pub kind: &'static str,
+    /// The port, or the name of the key.
+    pub name: String,
+}
+
+impl std::fmt::Display for Expiring {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (name, at) = (&self.name, self.at.proto());
+        match self.kind {
+            "api_key" => write!(to, "the API key {name} expires at {at}: replace and revoke it"),
+            "authority" => write!(to, "a CA certificate of the {name} port expires at {at}: replace it"),
+            _ => write!(to, "the certificate of the {name} port expires at {at}: renew it"),
+        }
+    }
+}
+
+type Source = Box<dyn Fn() -> Vec<Expiring> + Send + Sync>;
+
+/// All that expires on this node. A cheap handle.
+#[derive(Clone)]
+pub struct Expiry {
+    clock: Clock,
+    sources: Arc<Mutex<Vec<Source>>>,
+    /// The result of the last look: sources read files, and a check must not block.
+    due: Arc<Mutex<BTreeSet<Expiring>>>,
+}
+
+impl Expiry {
+    pub(super) fn new(clock: Clock) -> Expiry {
+        Expiry { clock, sources: Arc::default(), due: Arc::default() }
+    }
+
+    /// Adds a source of things that expire. It is called every few seconds.
+    pub fn add(&self, source: impl Fn() -> Vec<Expiring> + Send + Sync + 'static) {
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(source));
+    }
+
+    pub(super) fn add_certificates(&self, port: &'static str, tls: Option<Arc<Tls>>) {
+        let Some(tls) = tls else { return };
+        self.add(move || {
+            let found = ["certificate", "authority"].into_iter().zip(tls.expires());
+            found.filter_map(|(kind, at)| Some(Expiring { at: at?, kind, name: port.to_owned() })).collect()
+        });
+    }
+
+    /// Fails while something has expired, or soon will.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named: Vec<String> = due.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+        named.extend((due.len() > NAMED_MAX).then(|| "and more".to_owned()));
+        if named.is_empty() { Ok(()) } else { Err(named.join("; ")) }
+    }
+
+    /// Keeps the metric and the check up to date, and warns once of each expiry. Never returns.
+    pub(super) async fn watch(&self, metrics: &Metrics) {
+        let help = "When a certificate or an API key expires";
+        let times = metrics.add("everlog_expiry_timestamp_seconds", help, Family::<_, Gauge>::default());
+        let labels = |it: &Expiring| [("kind", it.kind.to_owned()), ("name", it.name.clone())];
+        let mut reported = BTreeSet::new();
+        loop {
+            let all = self.earliest();
+            for gone in reported.difference(&all) {
+                times.remove(&labels(gone));
+            }
+            for new in all.difference(&reported) {
+                times.get_or_create(&labels(new)).set(new.at.proto().seconds);
+            }
+            let limit = self.clock.machine_time() + WARN_BEFORE;
+            let due: BTreeSet<Expiring> = all.iter().filter(|it| it.at <= limit).cloned().collect();
+            let warned =
+                std::mem::replace(&mut *self.due.lock().unwrap_or_else(PoisonError::into_inner), due.clone());
+            for new in due.difference(&warned) {
+                tracing::warn!("{new}");
+            }
+            reported = all;
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    fn earliest(&self) -> BTreeSet<Expiring> {
+        let sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let earliest = |source: &Source| BTreeSet::from_iter(source()).into_iter().take(REPORTED_MAX);
+        sources.iter().flat_map(earliest).collect()
+    }
+}
